@@ -135,9 +135,8 @@ func (a *autoSelector) switchTo(v *sim.View, index int) {
 // takeOver takes over from another policy. Queued jobs must pass admission again.
 func (p *Policy) takeOver(v *sim.View) {
 	for _, j := range v.Running() {
-		p.jobs = append(p.jobs, j)
-		p.demand += j.GPUs
+		p.accept(j)
 	}
-	p.pending = append(p.pending, v.Waiting()...)
+	p.enqueue(v, v.Waiting())
 	v.Arrived() // discard: new arrivals are included in Waiting
 }

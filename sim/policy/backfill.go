@@ -20,17 +20,20 @@ type backfiller struct {
 	defaultLimit sim.Time // assumed for jobs without a time limit
 	nextPass     sim.Time // earliest time of the next backfill pass
 
-	maxSwitchWait sim.Time                   // limits [sim.Job.SwitchWait]
-	firstTested   map[*sim.JobState]sim.Time // when the wait for switches began, by job
+	maxSwitchWait sim.Time         // limits [sim.Job.SwitchWait]
+	firstTested   jobMap[sim.Time] // when the wait for switches began
 
 	// State of the current pass.
-	policy   *Policy
-	view     *sim.View
-	pool     *sim.Pool // GPUs that are free now
-	started  []sim.Decision
-	releases []release              // sorted by time
-	reserved [][]interval           // by node
-	deferred map[*sim.JobState]bool // jobs that fit, but whose placement waits for better nodes
+	policy    *Policy
+	view      *sim.View
+	pool      *sim.Pool // GPUs that are free now
+	started   []sim.Decision
+	queue     []Claim                // the first jobs that the main loop has not started
+	settled   int                    // the jobs of queue before this index have started or been given a reservation
+	exhausted bool                   // the backfill loop cannot affect any parked job
+	releases  []release              // sorted by time
+	reserved  [][]interval           // by node
+	deferred  map[*sim.JobState]bool // jobs that fit, but whose placement waits for better nodes
 }
 
 // release is the time at which a running job returns its GPUs or, without GPUs, a reservation ends.
@@ -54,29 +57,38 @@ const horizon = sim.Never / 4
 func (b *backfiller) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	b.begin(p, v)
 
-	queue := filter(claims, func(c Claim) bool { return c.Waiting() })
-	for i := range queue {
-		queue[i].perNode = v.Cluster().RanksPerNode(queue[i].Job)
-	}
+	claims = filter(claims, func(c Claim) bool { return c.Waiting() })
+	backfills := b.depth != 0 && v.Now() >= b.nextPass
 
-	// The main loop.
-	for len(queue) > 0 {
-		if started := b.start(queue[0]); !started {
-			break
+	// The main loop ends at the first job that it cannot start, and the backfill loop continues from there.
+	// It can skip the parked jobs only if no listed job is queued, because they count toward its depth.
+	needsMore := func(Claim) bool {
+		if len(b.queue) == 0 {
+			return true
 		}
-		queue = queue[1:]
+		return backfills && len(b.queue) < b.depth && (len(claims) > 0 || !b.exhausted)
 	}
 
-	if len(queue) > 0 && b.depth != 0 {
-		if v.Now() < b.nextPass {
-			p.retryBy(b.nextPass)
-		} else {
+	for c := range p.inOrder(claims, needsMore) {
+		c.perNode = v.Cluster().RanksPerNode(c.Job)
+		if inMainLoop := len(b.queue) == 0; inMainLoop && b.start(c) {
+			continue
+		}
+		b.queue = append(b.queue, c)
+		if backfills && len(b.queue) <= b.depth {
+			b.backfill(c)
+		}
+	}
+
+	if len(b.queue) > 0 && b.depth != 0 {
+		if backfills {
 			b.nextPass = v.Now() + b.interval
-			b.backfill(queue[:min(len(queue), b.depth)])
+		} else {
+			p.retryBy(b.nextPass)
 		}
 	}
 
-	b.explain(queue)
+	b.explain(b.queue)
 	return b.started
 }
 
@@ -86,10 +98,18 @@ func (b *backfiller) begin(p *Policy, v *sim.View) {
 	b.view = v
 	b.pool = v.Free()
 	b.started = nil
+	b.queue = b.queue[:0]
+	b.settled = 0
+	b.exhausted = false
 	b.deferred = map[*sim.JobState]bool{}
-	forgetEnded(b.firstTested)
 	b.releases = b.releases[:0]
-	b.reserved = make([][]interval, len(v.Cluster().Nodes))
+
+	if b.reserved == nil {
+		b.reserved = make([][]interval, len(v.Cluster().Nodes))
+	}
+	for n := range b.reserved {
+		b.reserved[n] = b.reserved[n][:0]
+	}
 }
 
 // explain gives the reason why a job that the main loop left in the queue is still waiting.
@@ -112,31 +132,53 @@ func (b *backfiller) explain(queue []Claim) {
 	}
 }
 
-// backfill starts the jobs in queue that delay no earlier one.
+// backfill starts c, which is the last job of b.queue, if that delays no earlier one.
 //
 // Reservations are expensive, so they are made lazily. A reservation can only take nodes away from
 // later jobs. If a job does not fit even without the outstanding reservations, they can wait.
-func (b *backfiller) backfill(queue []Claim) {
-	for _, j := range b.view.Running() {
-		b.addRelease(b.view.Now()+b.timeLeft(j), j.Alloc)
-	}
-
-	var unreserved []Claim // earlier jobs that have neither started nor been given a reservation
-	for _, c := range queue {
-		for len(unreserved) > 0 && b.fitsNow(c) {
-			b.reserve(unreserved[0])
-			unreserved = unreserved[1:]
-		}
-
-		// If reservations are still outstanding, the loop has ended because c does not fit.
-		started := false
-		if len(unreserved) == 0 {
-			started = b.start(c)
-		}
-		if !started {
-			unreserved = append(unreserved, c)
+func (b *backfiller) backfill(c Claim) {
+	last := len(b.queue) - 1
+	if last == 0 {
+		for _, j := range b.view.Running() {
+			b.addRelease(b.view.Now()+b.timeLeft(j), j.Alloc)
 		}
 	}
+
+	settledBefore := b.settled
+	for b.settled < last && b.fitsNow(c) {
+		b.reserve(b.queue[b.settled])
+		b.settled++
+	}
+
+	// If reservations are still outstanding, the loop has ended because c does not fit.
+	if b.settled == last && b.start(c) {
+		b.settled++
+	}
+
+	if last == 0 || b.settled != settledBefore {
+		b.exhausted = !b.canAffectParked()
+	}
+}
+
+// canAffectParked reports whether the backfill loop may still start a parked job, or begin its wait for
+// switches.
+func (b *backfiller) canAffectParked() bool {
+	defaultRun := interval{from: b.view.Now(), to: b.view.Now() + min(b.defaultLimit, horizon)}
+	b.pool.For(nil)
+	unreserved := 0 // GPUs for a job with the default limit
+	for n := range b.reserved {
+		if !b.isReserved(n, defaultRun) {
+			unreserved += b.pool.OnNode(n)
+		}
+	}
+
+	return slices.ContainsFunc(b.policy.backlog.classes, func(class *jobClass) bool {
+		available := b.pool.Total()
+		if class.hasDefaultLimit {
+			available = unreserved
+		}
+		return class.gpus <= available || class.limitsSwitches
+	})
 }
 
 // fitsNow reports whether c could start now, given the reservations made so far.
@@ -272,12 +314,14 @@ func (b *backfiller) waitsForSwitches(c Claim) bool {
 	if c.Switches == 0 {
 		return false
 	}
-	if _, tested := b.firstTested[c.JobState]; !tested {
-		b.firstTested[c.JobState] = b.view.Now()
+	since, tested := b.firstTested.lookup(c.JobState)
+	if !tested {
+		since = b.view.Now()
+		b.firstTested.put(c.JobState, since)
 	}
 
 	wait := min(cmp.Or(c.SwitchWait, b.maxSwitchWait), b.maxSwitchWait, horizon)
-	until := b.firstTested[c.JobState] + wait
+	until := since + wait
 	if until <= b.view.Now() {
 		return false
 	}
@@ -303,11 +347,8 @@ func (b *backfiller) selectNodes(pool *sim.Pool, c Claim, at sim.Time) []sim.Nod
 	var offers []offer
 	total := 0
 	for n := range b.reserved {
-		if b.isReserved(n, run) {
-			continue
-		}
 		free := pool.OnNode(n)
-		if share := c.share(free); share > 0 {
+		if share := c.share(free); share > 0 && !b.isReserved(n, run) {
 			offers = append(offers, offer{node: n, free: free, gpus: share})
 			total += share
 		}

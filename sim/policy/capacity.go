@@ -40,10 +40,13 @@ func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) []
 
 	var decisions []sim.Decision
 	blocked := false // an earlier job got no GPUs, and the policy does not backfill
-	for i, c := range claims {
+	matters := func(c Claim) bool {
+		return !blocked && (min(c.GPUs, c.MinGPUs()) <= r.available.Total() || p.Launch.Strict)
+	}
+	for c, lower := range p.inOrder(claims, matters) {
 		d := c.withoutGPUs()
 		if !blocked {
-			d = r.decide(c, claims[i+1:])
+			d = r.decide(c, lower)
 		}
 		r.available.For(c.Job).Take(d.Alloc)
 		blocked = p.Launch.Strict && d.Alloc == nil // a blocked job gets no GPUs, so this stays true

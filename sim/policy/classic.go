@@ -13,21 +13,22 @@ var (
 		Name:        "fifo",
 		Description: "first in, first out, with head-of-line blocking",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Launch: Launch{Strict: true}})
+			p := &Policy{Launch: Launch{Strict: true}}
+			return s.emulateBlox(p.parking(steadyOrder{}))
 		},
 	}
 
 	backfill = Definition{
 		Name:        "fifo-backfill",
 		Description: "FIFO, but later jobs may start if earlier ones do not fit (no reservations)",
-		New:         func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{}) },
+		New:         func(s *Setup) sim.Scheduler { return s.emulateBlox(new(Policy).parking(steadyOrder{})) },
 	}
 
 	smallest = Definition{
 		Name:        "smallest",
 		Description: "fewest requested GPUs first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("fewest GPUs", requestedGPUs), Preemption: Reallocate})
+			return s.emulateBlox(preemptiveBy("fewest GPUs", requestedGPUs))
 		},
 	}
 
@@ -35,7 +36,7 @@ var (
 		Name:        "srtf",
 		Description: "shortest remaining time first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("shortest remaining time", remainingTime), Preemption: Reallocate})
+			return s.emulateBlox(preemptiveBy("shortest remaining time", remainingTime))
 		},
 	}
 
@@ -43,7 +44,7 @@ var (
 		Name:        "srsf",
 		Description: "shortest remaining service (GPU time) first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("shortest remaining service", remainingService), Preemption: Reallocate})
+			return s.emulateBlox(preemptiveBy("shortest remaining service", remainingService))
 		},
 	}
 
@@ -52,14 +53,20 @@ var (
 		Description: "least attained service (run time) first, preemptive",
 		Options:     []Option{{"round", "5m", "scheduling interval"}},
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{
-				Order:      By("least run time", attainedTime),
-				Preemption: Reallocate,
-				Trigger:    Rounds(s.round("round")),
-			})
+			p := preemptiveBy("least run time", attainedTime)
+			p.Trigger = Rounds(s.round("round"))
+			return s.emulateBlox(p)
 		},
 	}
 )
+
+// preemptiveBy returns a policy that runs the jobs with the smallest keys. The key of a job must not change
+// while it is queued.
+func preemptiveBy(name string, key sortKey) *Policy {
+	r := newRanking(name, key)
+	p := &Policy{Order: Order{Name: name, Sort: r.sort}, Preemption: Reallocate}
+	return p.parking(steadyOrder{compare: r.compare})
+}
 
 // Constants of Blox's simulator.
 const (

@@ -18,25 +18,23 @@ var drs = Definition{
 	},
 	New: func(s *Setup) sim.Scheduler {
 		a := autoscaler{shrinks: s.Bool("shrink"), grows: s.Bool("grow")}
-		return &Policy{
-			Order:      Order{Name: "priority, then CPUs and memory", Sort: byWeight},
+		p := &Policy{
+			Order:      sortedFunc("priority, then CPUs and memory", byWeight),
 			Preemption: Preemption{Name: "shrink lower-priority jobs", Run: a.rescale},
 		}
+		return p.parking(steadyOrder{compare: byWeight})
 	},
 }
 
-// byWeight sorts jobs by descending priority, then by the descending sum of their CPUs and
+// byWeight compares jobs by descending priority, then by the descending sum of their CPUs and
 // gigabytes of memory, then by descending GPU count, and then by submission time.
-func byWeight(_ *sim.View, jobs []*sim.JobState) []Claim {
-	slices.SortStableFunc(jobs, func(a, b *sim.JobState) int {
-		return cmp.Or(
-			cmp.Compare(b.Priority, a.Priority),
-			cmp.Compare(hostDemand(b), hostDemand(a)),
-			cmp.Compare(b.GPUs, a.GPUs),
-			cmp.Compare(a.Submit, b.Submit),
-		)
-	})
-	return nil
+func byWeight(a, b *sim.JobState) int {
+	return cmp.Or(
+		cmp.Compare(b.Priority, a.Priority),
+		cmp.Compare(hostDemand(b), hostDemand(a)),
+		cmp.Compare(b.GPUs, a.GPUs),
+		cmp.Compare(a.Submit, b.Submit),
+	)
 }
 
 // hostDemand returns the sum of j's CPUs and gigabytes of memory over all of its ranks.
@@ -63,28 +61,48 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 		}
 	}
 
-	for i, c := range claims {
-		if !c.Waiting() {
-			continue
+	// Shrinking only turns surplus GPUs into free ones, so their sum never grows during the pass.
+	highest := highestQueuedPriority(p, claims)
+	mayStart := func(c Claim) bool {
+		missing := min(c.GPUs, c.MinGPUs()) - plan.pool.Total()
+		return missing <= 0 || (a.shrinks && missing <= plan.surplus(claims, highest))
+	}
+
+	var running []Claim
+	for c, later := range p.inOrder(claims, mayStart) {
+		if c.Waiting() {
+			if started := plan.start(c); !started && a.shrinks {
+				plan.startByShrinking(c, later)
+			}
 		}
-		if started := plan.start(c); !started && a.shrinks {
-			plan.startByShrinking(c, claims[i+1:])
+		if plan.allocs[c.JobState] != nil {
+			running = append(running, c)
 		}
 	}
 	if a.grows {
-		for _, c := range claims {
+		for _, c := range running {
 			plan.grow(c)
 		}
 	}
 
 	var decisions []sim.Decision
-	for _, c := range claims {
+	for _, c := range running {
 		alloc := plan.allocs[c.JobState]
 		if !slices.Equal(alloc, c.Alloc) {
 			decisions = append(decisions, p.Launch.decision(v, c.JobState, alloc))
 		}
 	}
 	return decisions
+}
+
+// highestQueuedPriority returns the priority of the first queued job, or 0 if there is none.
+func highestQueuedPriority(p *Policy, claims []Claim) float64 {
+	for c := range p.inOrder(claims, func(Claim) bool { return true }) {
+		if c.Waiting() {
+			return c.Priority
+		}
+	}
+	return 0
 }
 
 // scalingPlan holds the tentative allocations of one scheduling pass. They start out as the jobs'
@@ -118,6 +136,19 @@ func (s *scalingPlan) start(c Claim) bool {
 	return false
 }
 
+// surplus returns the number of GPUs that the jobs below a priority hold beyond their minimum. claims must be
+// sorted by descending priority.
+func (s *scalingPlan) surplus(claims []Claim, priority float64) int {
+	gpus := 0
+	for _, victim := range slices.Backward(claims) {
+		if victim.Priority >= priority {
+			break
+		}
+		gpus += max(0, len(s.allocs[victim.JobState])-victim.MinGPUs())
+	}
+	return gpus
+}
+
 // startByShrinking takes one GPU at a time from the later jobs that have a lower priority, lowest
 // first, until c starts. If c still does not fit, the plan is rolled back.
 func (s *scalingPlan) startByShrinking(c Claim, later []Claim) {
@@ -149,10 +180,6 @@ func (s *scalingPlan) startByShrinking(c Claim, later []Claim) {
 // grow adds free GPUs to a running job, up to its maximum size.
 func (s *scalingPlan) grow(c Claim) {
 	alloc := s.allocs[c.JobState]
-	if alloc == nil {
-		return
-	}
-
 	usable := s.pool.For(c.Job).Usable()
 	more := min(c.MaxGPUs()-len(alloc), usable)
 	if more > 0 {

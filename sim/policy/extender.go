@@ -43,10 +43,8 @@ func newExtender(s *Setup) sim.Scheduler {
 		namesOnly:      namesOnly,
 		client:         &http.Client{Timeout: extenderTimeout},
 	}
-	return &extenderPolicy{
-		Policy: &Policy{Placement: Placement{Name: "extender", Find: ec.find}},
-		client: ec,
-	}
+	p := &Policy{Placement: Placement{Name: "extender", Find: ec.find}}
+	return &extenderPolicy{Policy: p.parking(steadyOrder{}), client: ec}
 }
 
 // extenderPolicy is a Policy that aborts the simulation if the extender fails.

@@ -39,7 +39,6 @@ func (p *Policy) applyHints(name string) error {
 		policy:   p,
 		unhinted: p.Placement,
 		waits:    level >= hintsWait,
-		declined: map[*sim.JobState]refusal{},
 	}
 	p.Placement = Placement{Name: "hinted", Find: h.find}
 	return nil
@@ -51,7 +50,7 @@ type hintPlacer struct {
 	unhinted Placement // for jobs that do not communicate
 	waits    bool      // jobs may decline a placement
 	forecast sim.Forecast
-	declined map[*sim.JobState]refusal
+	declined jobMap[refusal]
 }
 
 // A refusal records that a queued job has declined a placement.
@@ -161,14 +160,13 @@ func (h *hintPlacer) decline(v *sim.View, c Claim, waste float64) bool {
 
 // firstRefusal returns c's first refusal since it was last placed. If there is none, it records one.
 func (h *hintPlacer) firstRefusal(v *sim.View, c Claim) refusal {
-	if r, ok := h.declined[c.JobState]; ok && r.queued == c.Since {
+	if r, ok := h.declined.lookup(c.JobState); ok && r.queued == c.Since {
 		return r
 	}
-	forgetEnded(h.declined)
 
 	idleNetwork := sim.NewRing(v.Cluster())
 	_, unavoidable := leastWaste(idleNetwork, c, candidates(v, c, idleGPUs(v, c)))
 	r := refusal{since: v.Now(), queued: c.Since, unavoidable: unavoidable}
-	h.declined[c.JobState] = r
+	h.declined.put(c.JobState, r)
 	return r
 }

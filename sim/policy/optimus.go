@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -17,7 +16,9 @@ var optimus = Definition{
 		if s.Emulate == "pollux" {
 			o.maxStep = 1 // that simulator adds one GPU at a time
 		}
-		return s.elastic(Order{Name: "largest marginal gain", Sort: o.sort})
+		p := s.elastic(Order{Name: "largest marginal gain", Sort: o.sort})
+		o.parked = &p.backlog
+		return p.parking(steadyOrder{compare: byMinSize, merges: true})
 	},
 }
 
@@ -105,6 +106,7 @@ func bySize(elastic []elasticClaim, dir direction) []Claim {
 type optimusOrder struct {
 	costs   sim.CostModel
 	maxStep int // see grow
+	parked  *backlog
 }
 
 // predictor is a [sim.Progress] that can estimate run times for other job sizes.
@@ -117,35 +119,48 @@ type predictor interface {
 
 // sort grants minimum sizes while GPUs remain, then distributes the rest by marginal gain.
 func (o *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	claims := make([]elasticClaim, len(jobs))
+	slices.SortStableFunc(jobs, byMinSize)
+	listed := make([]Claim, len(jobs))
 	for i, j := range jobs {
-		claims[i] = o.minClaim(j, v.GPUs())
+		listed[i] = Claim{JobState: j}
 	}
-	slices.SortStableFunc(claims, func(a, b elasticClaim) int { return cmp.Compare(a.GPUs, b.GPUs) })
 
+	claims := make([]elasticClaim, 0, len(jobs))
 	free := v.GPUs()
-	for i := range claims {
-		ec := &claims[i]
-		if ec.GPUs <= free {
-			free -= ec.GPUs
+	refused := false // a job did not fit, so no later one does
+	for c := range o.parked.merge(o.parked.classes, listed, func(Claim) bool { return !refused }) {
+		refused = minSize(c.JobState) > free
+		if refused {
+			// The job does not run in this round. Without costs, it cannot grow either.
+			claims = append(claims, elasticClaim{Claim: Claim{JobState: c.JobState}})
 			continue
 		}
-		// The job does not run in this round. Without costs, it cannot grow either.
-		ec.GPUs = 0
-		ec.cost = nil
+		ec := o.minClaim(c.JobState, v.GPUs())
+		free -= ec.GPUs
+		claims = append(claims, ec)
 	}
 
 	grow(claims, free, o.maxStep)
 	return bySize(claims, ascending)
 }
 
+// minSize returns the fewest GPUs that Optimus gives to j.
+func minSize(j *sim.JobState) int {
+	if _, ok := j.Progress().(predictor); ok {
+		return 1
+	}
+	return j.MinGPUs()
+}
+
+func byMinSize(a, b *sim.JobState) int { return minSize(a) - minSize(b) }
+
 // minClaim returns a minimum-size claim for j whose cost is the remaining run time in seconds.
 func (o *optimusOrder) minClaim(j *sim.JobState, clusterGPUs int) elasticClaim {
-	minGPUs, maxGPUs := j.MinGPUs(), j.MaxGPUs()
+	minGPUs, maxGPUs := minSize(j), j.MaxGPUs()
 	remaining := j.Remaining().Seconds()
 	remainingOn := func(gpus int) float64 { return remaining / o.costs.Speedup(j.Job, gpus) }
 	if model, ok := j.Progress().(predictor); ok {
-		minGPUs, maxGPUs = 1, model.MaxGPUs()
+		maxGPUs = model.MaxGPUs()
 		remainingOn = model.RemainingSeconds
 	}
 

@@ -19,16 +19,27 @@ func By(name string, key func(v *sim.View, j *sim.JobState) float64) Order {
 	return sortedBy(name, key, keepOrder)
 }
 
+// sortedFunc returns an Order that stably sorts jobs with compare.
+func sortedFunc(name string, compare func(a, b *sim.JobState) int) Order {
+	sort := func(_ *sim.View, jobs []*sim.JobState) []Claim {
+		slices.SortStableFunc(jobs, compare)
+		return nil
+	}
+	return Order{Name: name, Sort: sort}
+}
+
 // A sortKey ranks a job. Jobs with smaller keys come first.
 type sortKey func(v *sim.View, j *sim.JobState) float64
+
+// A keyedJob is a job and the value of its sortKey.
+type keyedJob struct {
+	key float64
+	job *sim.JobState
+}
 
 // sortedBy is like [By] but breaks ties with breakTie. It is fast if the previous order still holds.
 // It calls key exactly once per job and pass, so key may update state.
 func sortedBy(name string, key sortKey, breakTie func(a, b *sim.JobState) int) Order {
-	type keyedJob struct {
-		key float64
-		job *sim.JobState
-	}
 	compare := func(a, b keyedJob) int {
 		if a.key == b.key {
 			return breakTie(a.job, b.job)

@@ -6,7 +6,6 @@
 package policy
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -25,6 +24,9 @@ import (
 //
 // Termination is not part of a pass; the simulation consults it through [sim.Terminator].
 //
+// In most built-in policies, a pass looks at only as many queued jobs as it can serve. If you replace the
+// Order or the Preemption, every pass presents all admitted jobs to them, and takes time in proportion.
+//
 // Policies and some components are stateful and must not be shared between simulations. Unset
 // components default to [AdmitAll], [FIFO], [BestFit], [NoPreemption], [Epochs] and [OnChange].
 type Policy struct {
@@ -37,9 +39,12 @@ type Policy struct {
 	Trigger     Trigger
 
 	pending []*sim.JobState // jobs awaiting admission
-	jobs    []*sim.JobState // admitted jobs, as sorted by the last pass
-	demand  int             // GPUs requested by admitted jobs
-	retryAt sim.Time        // earliest time at which a component wants another pass; reset by each pass
+	held    *sim.JobState   // the job being explained, while it is in pending
+	jobs    []*sim.JobState // admitted jobs that are not in the backlog, as sorted by the last pass
+	backlog backlog
+	claims  []Claim  // reused between passes
+	demand  int      // GPUs requested by admitted jobs
+	retryAt sim.Time // earliest time at which a component wants another pass; reset by each pass
 }
 
 // Admission controls when submitted jobs become eligible for scheduling.
@@ -189,15 +194,20 @@ func (p *Policy) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 		return nil, next
 	}
 
-	p.dropEnded()
+	if p.backlog.enabled() && !p.backlog.suits(p) {
+		p.stopParking()
+	}
+	p.dropEnded(v)
 	p.admit(v)
 	claims := p.Order.Sort(v, p.jobs)
+	p.jobs = p.backlog.park(v, p.jobs)
 	if claims == nil {
-		claims = claimRequestedSizes(p.jobs)
+		claims = p.claimRequestedSizes()
 	}
 
 	p.retryAt = sim.Never
 	decisions := p.Preemption.Run(p, v, claims)
+	p.unparkStarted(v, decisions)
 
 	runs := func(j *sim.JobState) bool { return runsAfter(decisions, j) }
 	next := p.Trigger.Next(v, runs)
@@ -258,34 +268,56 @@ func (p *Policy) setDefaults() {
 	}
 }
 
-// dropEnded forgets the jobs that have ended, whether or not they were admitted.
-func (p *Policy) dropEnded() {
-	for _, j := range p.jobs {
+// dropEnded forgets the jobs that have ended, whether or not they were admitted. It also lists the parked
+// jobs that have made progress, because their priority may have changed.
+func (p *Policy) dropEnded(v *sim.View) {
+	for _, j := range v.Updated() {
+		p.unpark(j)
+	}
+
+	p.jobs = slices.DeleteFunc(p.jobs, func(j *sim.JobState) bool {
 		if j.Ended {
 			p.demand -= j.GPUs
 		}
-	}
-	p.jobs = slices.DeleteFunc(p.jobs, hasEnded)
-	p.pending = slices.DeleteFunc(p.pending, hasEnded)
+		return j.Ended
+	})
 }
 
 // admit admits jobs in submission order. The first job that is refused holds back all later ones.
 func (p *Policy) admit(v *sim.View) {
-	p.pending = append(p.pending, v.Arrived()...)
+	p.enqueue(v, v.Arrived())
 
-	admitted := 0
-	for _, j := range p.pending {
-		if !p.Admission.Admits(v, j, p.demand) {
-			break
+	for len(p.pending) > 0 {
+		j := p.pending[0]
+		if !j.Ended {
+			if !p.Admission.Admits(v, j, p.demand) {
+				break
+			}
+			p.accept(j)
 		}
-		p.jobs = append(p.jobs, j)
-		p.demand += j.GPUs
-		admitted++
+		p.pending = p.pending[1:]
 	}
-	p.pending = slices.Delete(p.pending, 0, admitted)
 
-	for _, j := range p.pending {
-		v.Explain(j, "held by admission control")
+	if p.held != nil && !p.held.Ended {
+		v.Explain(p.held, "held by admission control")
+	}
+}
+
+// enqueue adds jobs to those that await admission.
+func (p *Policy) enqueue(v *sim.View, jobs []*sim.JobState) {
+	p.pending = append(p.pending, jobs...)
+	if i := slices.IndexFunc(jobs, v.Explaining); i >= 0 {
+		p.held = jobs[i]
+	}
+}
+
+// accept adds j to the admitted jobs.
+func (p *Policy) accept(j *sim.JobState) {
+	p.jobs = append(p.jobs, j)
+	p.backlog.admit(j)
+	p.demand += j.GPUs
+	if j == p.held {
+		p.held = nil
 	}
 }
 
@@ -343,14 +375,22 @@ func (p *Policy) exitDelay(v *sim.View, alloc []sim.GPU) time.Duration {
 	return longest
 }
 
-// claimRequestedSizes returns a claim for the requested size of each job.
-func claimRequestedSizes(jobs []*sim.JobState) []Claim {
-	claims := make([]Claim, len(jobs))
-	for i, j := range jobs {
-		claims[i] = Claim{JobState: j, GPUs: j.GPUs}
+// claimRequestedSizes returns a claim for the requested size of each listed job.
+func (p *Policy) claimRequestedSizes() []Claim {
+	if !p.backlog.enabled() {
+		p.claims = nil // a user's component may have retained the slice
 	}
+
+	claims := slices.Grow(p.claims[:0], len(p.jobs))
+	for _, j := range p.jobs {
+		claims = append(claims, requestedSize(j))
+	}
+	p.claims = claims
 	return claims
 }
+
+// requestedSize returns the claim for j's requested size.
+func requestedSize(j *sim.JobState) Claim { return Claim{JobState: j, GPUs: j.GPUs} }
 
 // runsAfter reports whether j will be running once the decisions are applied.
 func runsAfter(decisions []sim.Decision, j *sim.JobState) bool {
@@ -365,13 +405,6 @@ func runsAfter(decisions []sim.Decision, j *sim.JobState) bool {
 // hasDecision reports whether one of the decisions concerns j.
 func hasDecision(decisions []sim.Decision, j *sim.JobState) bool {
 	return slices.ContainsFunc(decisions, func(d sim.Decision) bool { return d.Job == j })
-}
-
-func hasEnded(j *sim.JobState) bool { return j.Ended }
-
-// forgetEnded deletes the entries of jobs that have ended.
-func forgetEnded[V any](byJob map[*sim.JobState]V) {
-	maps.DeleteFunc(byJob, func(j *sim.JobState, _ V) bool { return j.Ended })
 }
 
 // filter returns a new slice with the elements for which keep returns true.

@@ -14,11 +14,14 @@ var NoPreemption = Preemption{Name: "none", Run: startQueued}
 func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	var decisions []sim.Decision
 	pool := v.Free()
-	for i, c := range claims {
+	matters := func(c Claim) bool { return c.GPUs <= pool.Total() || p.Launch.Strict }
+	for c, later := range p.inOrder(claims, matters) {
 		if pool.Total() == 0 {
-			explain(v, claims[i:], func(queued Claim) string {
+			noneFree := func(queued Claim) string {
 				return fmt.Sprintf("needs %d GPUs, but none are free", queued.GPUs)
-			})
+			}
+			explain(v, []Claim{c}, noneFree)
+			explain(v, later, noneFree)
 			break
 		}
 		if !c.Waiting() {
@@ -36,7 +39,7 @@ func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 			v.Explain(c.JobState, shortage(pool, c))
 		}
 		if p.Launch.Strict {
-			explain(v, claims[i+1:], func(Claim) string {
+			explain(v, later, func(Claim) string {
 				return fmt.Sprintf("blocked by job %s, which needs %d GPUs", c.Label(), c.GPUs)
 			})
 			break
@@ -53,7 +56,7 @@ var Reallocate = Preemption{Name: "reallocate", Run: reallocate}
 func reallocate(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	pool := v.Free()
 	constrained := func(c Claim) bool { return pool.Constrains(c.Job) }
-	if slices.ContainsFunc(claims, constrained) {
+	if p.backlog.hasConstrained() || slices.ContainsFunc(claims, constrained) {
 		return reallocateByNode(p, v, pool, claims)
 	}
 	return reallocateByCount(p, v, pool, claims)
@@ -64,20 +67,22 @@ func reallocateByCount(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) [
 	// Select the jobs to run by counting GPUs as if the cluster were empty. Nothing is placed until
 	// all the jobs that stop or move have returned their GPUs to the pool.
 	var decisions []sim.Decision
-	var granted []Claim
+	var granted []Claim // except those that keep their GPUs
 	left := v.GPUs()
-	for i, c := range claims {
-		blocked := p.Launch.Strict && len(granted) < i // an earlier claim was refused
+	blocked := false // an earlier claim was refused, and the policy does not backfill
+	matters := func(c Claim) bool { return !blocked && (c.GPUs <= left || p.Launch.Strict) }
+	for c := range p.inOrder(claims, matters) {
 		if fits := c.GPUs > 0 && c.GPUs <= left; fits && !blocked {
 			left -= c.GPUs
-			granted = append(granted, c)
 			if !c.satisfied(v) {
+				granted = append(granted, c)
 				pool.Release(c.Alloc)
 			}
 			continue
 		}
 
-		explain(v, claims[i:i+1], func(Claim) string {
+		blocked = p.Launch.Strict
+		explain(v, []Claim{c}, func(Claim) string {
 			return fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.Job.GPUs, left)
 		})
 		if !c.Waiting() {
@@ -87,9 +92,6 @@ func reallocateByCount(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) [
 	}
 
 	for _, c := range granted {
-		if c.satisfied(v) {
-			continue
-		}
 		d, result := p.place(v, pool, c)
 		switch {
 		case result == placeOK:

@@ -26,19 +26,17 @@ var runai = Definition{
 			reclaimsShare: s.Bool("reclaim-share"),
 			reclaimsQuota: s.Bool("reclaim-quota"),
 		}
-		return &Policy{
-			Order:      Order{Name: "priority, then fifo", Sort: highestPriorityFirst},
+		p := &Policy{
+			Order:      sortedFunc("priority, then fifo", highestPriorityFirst),
 			Preemption: Preemption{Name: "users above fair share", Run: f.run},
 		}
+		byUser := func(j *sim.JobState) jobGroup { return jobGroup{user: j.User} }
+		return p.parking(steadyOrder{compare: highestPriorityFirst, group: byUser})
 	},
 }
 
-// highestPriorityFirst sorts jobs by descending priority. The sort is stable, so jobs of equal
-// priority stay in submission order.
-func highestPriorityFirst(_ *sim.View, jobs []*sim.JobState) []Claim {
-	slices.SortStableFunc(jobs, func(a, b *sim.JobState) int { return cmp.Compare(b.Priority, a.Priority) })
-	return nil
-}
+// highestPriorityFirst compares jobs by descending priority.
+func highestPriorityFirst(a, b *sim.JobState) int { return cmp.Compare(b.Priority, a.Priority) }
 
 // fairShare divides GPUs among users by quota and weight. Scheduling has two levels: the user who is
 // furthest below their share goes next, and starts the first job in their own queue that fits. A user
@@ -57,40 +55,49 @@ func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 		policy: p,
 		view:   v,
 		pool:   v.Free(),
-		users:  f.groupByUser(claims),
+		users:  f.groupByUser(claims, p.backlog.classes),
 	}
 	f.computeShares(pass.users, v.GPUs())
 
 	// The quota comes last, because the loss of a gang can take a user from above the share to below the quota.
-	pass.startAll(pass.startOnFreeGPUs)
+	pass.startAll(pass.mayFit, pass.startOnFreeGPUs)
 	if f.reclaimsShare {
 		pass.reclaim(func(u *user) int { return u.share })
 	}
 	if f.reclaimsQuota {
 		pass.reclaim(func(*user) int { return f.quota })
 	}
-	pass.startAll(pass.startOnFreeGPUs) // on what is left of preempted gangs
+	pass.startAll(pass.mayFit, pass.startOnFreeGPUs) // on what is left of preempted gangs
 
 	return pass.decisions()
 }
 
-// groupByUser returns the users who have claims, sorted by name.
-func (f *fairShare) groupByUser(claims []Claim) []*user {
+// groupByUser returns the users who have claims or parked jobs, sorted by name.
+func (f *fairShare) groupByUser(claims []Claim, parked []*jobClass) []*user {
 	var users []*user
 	byName := map[string]*user{}
-	jobs := make([]userJob, len(claims))
-	for i, c := range claims {
-		u := byName[c.User]
+	named := func(name string) *user {
+		u := byName[name]
 		if u == nil {
-			u = &user{name: c.User, weight: cmp.Or(f.weights[c.User], 1)}
-			byName[c.User] = u
+			u = &user{name: name, weight: cmp.Or(f.weights[name], 1)}
+			byName[name] = u
 			users = append(users, u)
 		}
+		return u
+	}
 
-		jobs[i] = userJob{Claim: c, owner: u, plan: sim.Decision{Job: c.JobState, Alloc: c.Alloc}}
+	jobs := make([]userJob, len(claims))
+	for i, c := range claims {
+		u := named(c.User)
+		jobs[i] = u.newJob(c)
 		u.jobs = append(u.jobs, &jobs[i])
 		u.demand += c.GPUs
 		u.allocated += len(c.Alloc)
+	}
+	for _, class := range parked {
+		u := named(class.user)
+		u.parked = append(u.parked, class)
+		u.demand += class.gpus * class.jobs.Len()
 	}
 
 	slices.SortFunc(users, func(a, b *user) int { return strings.Compare(a.name, b.name) })
@@ -157,7 +164,13 @@ type user struct {
 	demand    int        // GPUs of all the user's jobs
 	share     int        // GPUs to which the user is entitled
 	allocated int        // GPUs in the plans of the user's jobs
-	jobs      []*userJob // in priority order
+	jobs      []*userJob // in priority order; includes a parked job once the pass has started it
+	parked    []*jobClass
+}
+
+// newJob returns a job of u whose plan is to change nothing.
+func (u *user) newJob(c Claim) userJob {
+	return userJob{Claim: c, owner: u, plan: sim.Decision{Job: c.JobState, Alloc: c.Alloc}}
 }
 
 // bySaturation compares users by allocated/share. A user without a share is the most saturated.
@@ -206,24 +219,51 @@ func (f *fairSharePass) decisions() []sim.Decision {
 }
 
 // startAll calls startOne until no job starts.
-func (f *fairSharePass) startAll(start func(*userJob) bool) {
-	for f.startOne(start) {
+func (f *fairSharePass) startAll(eligible func(u *user, gpus int) bool, start func(*userJob) bool) {
+	for f.startOne(eligible, start) {
 	}
 }
 
-// startOne calls start on the queued jobs, those of the least saturated user first, until it reports
-// success. It reports whether that happened.
-func (f *fairSharePass) startOne(start func(*userJob) bool) bool {
+// startOne calls start on the queued jobs of an eligible size, those of the least saturated user first,
+// until it reports success. It reports whether that happened.
+func (f *fairSharePass) startOne(eligible func(u *user, gpus int) bool, start func(*userJob) bool) bool {
 	slices.SortStableFunc(f.users, bySaturation)
 	for _, u := range f.users {
-		for _, j := range u.jobs {
-			if !j.runs() && start(j) {
-				return true
-			}
+		if f.startOneOf(u, eligible, start) {
+			return true
 		}
 	}
 	return false
 }
+
+// startOneOf is like startOne for the jobs of one user.
+func (f *fairSharePass) startOneOf(u *user, eligible func(u *user, gpus int) bool, start func(*userJob) bool) bool {
+	parked := &f.policy.backlog
+	wanted := func(c Claim) bool { return eligible(u, c.GPUs) }
+	try := func(j *userJob) bool { return !j.runs() && wanted(j.Claim) && start(j) }
+
+	next := 0 // index of the first job in u.jobs that has not been tried
+	for c := range parked.merge(u.parked, nil, wanted) {
+		for ; next < len(u.jobs) && parked.precedes(u.jobs[next].JobState, c.JobState); next++ {
+			if try(u.jobs[next]) {
+				return true
+			}
+		}
+		if startedBefore := next < len(u.jobs) && u.jobs[next].JobState == c.JobState; startedBefore {
+			continue
+		}
+
+		j := u.newJob(c)
+		if try(&j) {
+			u.jobs = slices.Insert(u.jobs, next, &j)
+			return true
+		}
+	}
+	return slices.ContainsFunc(u.jobs[next:], try)
+}
+
+// mayFit reports whether so many GPUs are free.
+func (f *fairSharePass) mayFit(_ *user, gpus int) bool { return gpus <= f.pool.Total() }
 
 // startOnFreeGPUs starts j if it fits, and reports whether it did.
 func (f *fairSharePass) startOnFreeGPUs(j *userJob) bool {
@@ -237,11 +277,8 @@ func (f *fairSharePass) startOnFreeGPUs(j *userJob) bool {
 // reclaim starts the jobs that keep their users within a limit, by preempting users who are above it. It
 // ends because no user rises above the limit meanwhile.
 func (f *fairSharePass) reclaim(limit func(*user) int) {
-	f.startAll(func(j *userJob) bool {
-		if j.owner.allocated+j.GPUs > limit(j.owner) {
-			return false
-		}
-
+	withinLimit := func(u *user, gpus int) bool { return u.allocated+gpus <= limit(u) }
+	f.startAll(withinLimit, func(j *userJob) bool {
 		switch d, result := f.policy.place(f.view, f.pool, j.Claim); result {
 		case placeOK:
 			j.setPlan(d)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -41,9 +42,7 @@ func newSlurm(s *Setup) sim.Scheduler {
 		shares:      s.userWeights("shares"),
 		users:       map[string]*association{},
 	}
-	m.byPriority = ranked("multifactor priority", func(v *sim.View, j *sim.JobState) float64 {
-		return -m.priority(v, j) // highest first
-	})
+	m.byPriority = ranked("multifactor priority", m.key)
 
 	b := &backfiller{
 		interval:      s.optionalDuration("interval"),
@@ -51,13 +50,12 @@ func newSlurm(s *Setup) sim.Scheduler {
 		window:        s.optionalDuration("window"),
 		defaultLimit:  s.Duration("limit"),
 		maxSwitchWait: s.optionalDuration("switchwait"),
-		firstTested:   map[*sim.JobState]sim.Time{},
 	}
 	if b.window == 0 {
 		b.window = sim.Never
 	}
 
-	return &Policy{
+	p := &Policy{
 		Order:     Order{Name: m.byPriority.Name, Sort: m.sort},
 		Placement: topologyTree,
 		Launch:    Launch{Name: "backfill with reservations"},
@@ -65,6 +63,20 @@ func newSlurm(s *Setup) sim.Scheduler {
 		Preemption: Preemption{Name: NoPreemption.Name, Run: b.run},
 		// slurmctld looks for batch jobs to start once a second, so it sees close events together.
 		Trigger: Trigger{Name: "on change, at whole seconds", Due: Rounds(time.Second).Due, Next: m.wakeup},
+	}
+
+	m.backlog = &p.backlog
+	return p.parking(steadyOrder{key: m.key, compare: bySubmission, group: slurmGroup, started: m.started})
+}
+
+// slurmGroup implements steadyOrder.group. Among jobs of the same user, priority and size, the oldest always
+// comes first. The other fields let the backfill loop end early.
+func slurmGroup(j *sim.JobState) jobGroup {
+	return jobGroup{
+		user:            j.User,
+		priority:        j.Priority,
+		limitsSwitches:  j.Switches != 0,
+		hasDefaultLimit: j.Limit <= 0 && j.RunTime() == 0,
 	}
 }
 
@@ -78,18 +90,28 @@ type multifactor struct {
 	maxAge, halfLife, period           sim.Time
 	shares                             map[string]float64
 	byPriority                         Order
+	backlog                            *backlog
 
 	users        map[string]*association
 	jobs         []chargedJob // jobs of the previous pass
 	chargedUntil sim.Time     // time up to which usage is charged
 	nextUpdate   sim.Time     // time from which the fair-share factors are stale
+
+	current, previous priorities // of the latest two passes
+}
+
+// priorities holds what the priorities of jobs depend on in one pass.
+type priorities struct {
+	now       sim.Time
+	gpus      int                // of the cluster
+	fairShare map[string]float64 // factor in (0, 1] by user; rankUsers replaces the map
+	admitted  int                // number of jobs admitted so far
 }
 
 // association is a user's fair-share state.
 type association struct {
 	usage         float64 // decayed GPU seconds per share
 	usageAtUpdate float64 // usage at the latest fair-share update
-	factor        float64 // fair-share factor, in (0, 1]
 }
 
 // chargedJob records how much of a job's GPU time is included in its user's usage.
@@ -123,6 +145,10 @@ func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 		}
 	}
 
+	m.previous = m.current
+	m.current.now = v.Now()
+	m.current.gpus = v.Cluster().GPUs()
+	m.current.admitted = m.backlog.count
 	if updateDue || hasNewUser { // a new user changes the ranks of the others
 		m.rankUsers()
 	}
@@ -139,10 +165,32 @@ func (m *multifactor) wakeup(v *sim.View, _ func(*sim.JobState) bool) sim.Time {
 	return sim.Never
 }
 
-func (m *multifactor) priority(v *sim.View, j *sim.JobState) float64 {
-	age := min(1, float64(v.Now()-j.Submit)/float64(m.maxAge))
-	fairShare := m.users[j.User].factor
-	size := float64(j.GPUs) / float64(v.Cluster().GPUs())
+// key is the sortKey of the current pass. The highest priority comes first.
+func (m *multifactor) key(_ *sim.View, j *sim.JobState) float64 { return -m.priority(&m.current, j) }
+
+// started adds j to m.jobs, where sort would have found it if it had not been parked. The order of m.jobs
+// determines how usage is rounded, which must not depend on parking.
+func (m *multifactor) started(_ sim.Time, j *sim.JobState) {
+	if slices.ContainsFunc(m.jobs, func(other chargedJob) bool { return other.JobState == j }) {
+		return // parked in this pass
+	}
+
+	// The jobs are in the order of the previous pass, followed by the new ones.
+	priority := m.priority(&m.previous, j)
+	i := sort.Search(len(m.jobs), func(i int) bool {
+		other := m.jobs[i].JobState
+		if isNew := m.backlog.admitted.get(other) >= m.previous.admitted; isNew {
+			return true
+		}
+		return cmp.Or(cmp.Compare(m.priority(&m.previous, other), priority), bySubmission(j, other)) < 0
+	})
+	m.jobs = slices.Insert(m.jobs, i, chargedJob{JobState: j, charged: j.GPUTime()})
+}
+
+func (m *multifactor) priority(pass *priorities, j *sim.JobState) float64 {
+	age := min(1, float64(pass.now-j.Submit)/float64(m.maxAge))
+	fairShare := pass.fairShare[j.User]
+	size := float64(j.GPUs) / float64(pass.gpus)
 	return j.Priority + m.ageWeight*age + m.shareWeight*fairShare + m.sizeWeight*size
 }
 
@@ -196,8 +244,9 @@ func (m *multifactor) rankUsers() {
 	}
 	slices.Sort(usages)
 
-	for _, u := range m.users {
+	m.current.fairShare = make(map[string]float64, len(m.users))
+	for name, u := range m.users {
 		lighterUsers, _ := slices.BinarySearch(usages, u.usageAtUpdate)
-		u.factor = 1 - float64(lighterUsers)/float64(len(usages))
+		m.current.fairShare[name] = 1 - float64(lighterUsers)/float64(len(usages))
 	}
 }

@@ -34,11 +34,12 @@ func newSpecon(s *Setup) sim.Scheduler {
 		jobs:           map[*sim.JobState]*speconJob{},
 	}
 	rounds := Rounds(state.interval)
-	return &Policy{
+	p := &Policy{
 		Placement:  roundRobin(),
 		Preemption: Preemption{Name: "migrate converged jobs", Run: state.run},
 		Trigger:    Trigger{Name: rounds.Name, Due: OnChange.Due, Next: rounds.Next},
 	}
+	return p.parking(steadyOrder{})
 }
 
 // roundRobin places each job on the next node that fits it, falling back to [BestFit].
@@ -258,10 +259,8 @@ func (p *speconPass) migrate(c Claim) {
 func (p *speconPass) leastLoadedNode(mover Claim) int {
 	counts := p.jobsPerNode()
 	loads := make([]float64, len(counts))
-	for _, c := range p.claims {
-		if n, runs := p.nodeOf[c.JobState]; runs {
-			loads[n] += p.classOf(c.JobState).weight()
-		}
+	for j, n := range p.nodeOf { // the weights are multiples of 0.5, so their order does not affect the sum
+		loads[n] += p.classOf(j).weight()
 	}
 
 	current := p.nodeOf[mover.JobState]
@@ -297,12 +296,13 @@ func (p *speconPass) rebalance() {
 		target = mean
 	}
 
+	movable := p.movable()
 	for to := range counts {
 		if onlyIdle && counts[to] > 0 {
 			continue
 		}
 		for counts[to] < target {
-			c, found := p.nextToRebalance(to, counts, mean)
+			c, found := p.nextToRebalance(movable, to, counts, mean)
 			if !found {
 				break
 			}
@@ -315,20 +315,27 @@ func (p *speconPass) rebalance() {
 	}
 }
 
-// nextToRebalance returns a converged job that can move to the given node from one with more than mean
-// jobs. It prefers the job that converged most recently, which probably has the most work left.
-func (p *speconPass) nextToRebalance(to int, counts []int, mean int) (Claim, bool) {
+// movable returns the converged jobs that rebalance has never moved. The job that converged most recently
+// comes first, because it probably has the most work left.
+func (p *speconPass) movable() []Claim {
 	movable := filter(p.claims, func(c Claim) bool {
 		return !c.Waiting() && p.classOf(c.JobState) == converged && !p.jobs[c.JobState].rebalanced
 	})
 	slices.SortStableFunc(movable, func(a, b Claim) int {
 		return cmp.Compare(p.jobs[b.JobState].convergedAt, p.jobs[a.JobState].convergedAt)
 	})
+	return movable
+}
 
+// nextToRebalance returns the first of the movable jobs that can move to the given node from one with more
+// than mean jobs.
+func (p *speconPass) nextToRebalance(movable []Claim, to int, counts []int, mean int) (Claim, bool) {
 	for _, c := range movable {
-		from := p.nodeOf[c.JobState]
-		movedInThisPass := from != p.view.Cluster().NodeOf(c.Alloc[0])
-		if !movedInThisPass && counts[from] > mean && p.fits(c, to) {
+		from := p.view.Cluster().NodeOf(c.Alloc[0])
+		if counts[from] <= mean || !p.fits(c, to) {
+			continue
+		}
+		if movedInThisPass := p.nodeOf[c.JobState] != from; !movedInThisPass {
 			return c, true
 		}
 	}

@@ -42,10 +42,15 @@ func newSynergy(s *Setup) sim.Scheduler {
 	switch s.Text("order") {
 	case "fifo":
 		p.Order = FIFO
+		p.parking(steadyOrder{})
 	case "las":
 		p.Order = ranked("least attained service", attainedService)
+		p.parking(steadyOrder{key: attainedService, compare: bySubmission})
 	case "srtf":
 		p.Order = ranked("shortest remaining time", sp.remainingTime)
+		if !sp.emulate { // or the key of a job would still change after its preemption
+			p.parking(steadyOrder{key: sp.remainingTime, compare: bySubmission})
+		}
 	case "ftf":
 		p.Order = ranked("finish-time fairness", sp.finishTimeRatio)
 	default:
@@ -176,8 +181,9 @@ func (sp *synergyPlanner) begin(p *Policy, v *sim.View, claims []Claim) {
 func (sp *synergyPlanner) choose(claims []Claim) []Claim {
 	var chosen []Claim
 	left := sp.pool.Total()
-	for _, c := range claims {
-		if c.GPUs <= left {
+	fits := func(c Claim) bool { return c.GPUs <= left }
+	for c := range sp.policy.inOrder(claims, fits) {
+		if fits(c) {
 			left -= c.GPUs
 			chosen = append(chosen, c)
 		} else if sp.view.Explaining(c.JobState) {

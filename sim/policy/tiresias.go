@@ -58,8 +58,6 @@ func (s *Setup) feedbackQueue() *feedbackQueue {
 		promote:      s.Number("promote"),
 		emulateTimer: s.Emulate == "tiresias",
 		fixedOrder:   s.Emulate == "pollux",
-		byJob:        map[*sim.JobState]*tiresiasJob{},
-		levels:       make([][]*tiresiasJob, len(limits)+1),
 	}
 }
 
@@ -75,7 +73,7 @@ func (s *Setup) tiresias(q *feedbackQueue) *Policy {
 		p.Launch = delayedLaunch(polluxLaunchDelay)
 		p.Trigger = p.Trigger.InRounds(polluxRound)
 	}
-	return p
+	return p.parking(steadyOrder{compare: q.compare, pinned: q.pinned, started: q.started})
 }
 
 // feedbackQueue is the multilevel feedback queue of Tiresias. It favors short jobs without knowing
@@ -99,67 +97,91 @@ type feedbackQueue struct {
 	// rank, if non-nil, orders each level by descending value.
 	rank func(service time.Duration) float64
 
-	jobs   []*tiresiasJob // in submission order
-	byJob  map[*sim.JobState]*tiresiasJob
-	levels [][]*tiresiasJob // highest priority first
+	byJob  jobMap[*tiresiasJob]
+	listed []*tiresiasJob // the jobs that the current pass has sorted or started, in priority order
+	// Every job's turn lies within [firstTurn, lastTurn].
+	firstTurn, lastTurn int
 }
 
 // tiresiasJob is a job and its state in a feedbackQueue.
 type tiresiasJob struct {
 	*sim.JobState
 	level       int
+	turn        int           // position in the level, among the jobs of the same rank
+	arrival     int           // the job's first turn
 	runs        bool          // since the previous pass
 	accountedAt sim.Time      // time of the last call to account
 	ran, waited time.Duration // since the job last entered level 0
 	rank        float64
 }
 
-// sort moves jobs between levels as due and writes the levels to jobs, one after the other.
+// sort moves jobs between levels as due, and sorts them by level and by their places in it.
 func (q *feedbackQueue) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	q.addNew(jobs)
-	q.dropEnded()
-	for _, j := range q.jobs {
+	var moved []*tiresiasJob
+	q.listed = q.listed[:0]
+	for _, job := range jobs {
+		j := q.stateOf(job)
+		q.listed = append(q.listed, j)
+
+		level := j.level
 		q.account(v.Now(), j)
+		if j.level != level {
+			moved = append(moved, j)
+		}
 	}
 
-	jobs = jobs[:0] // the levels hold the same jobs, so this overwrites the caller's slice
-	for _, level := range q.levels {
-		if q.rank != nil {
-			slices.SortStableFunc(level, func(a, b *tiresiasJob) int {
-				return cmp.Or(cmp.Compare(b.rank, a.rank), cmp.Compare(a.Submit, b.Submit))
-			})
-		}
-		for _, j := range level {
-			jobs = append(jobs, j.JobState)
-		}
+	slices.SortFunc(moved, func(a, b *tiresiasJob) int { return a.arrival - b.arrival })
+	for _, j := range moved {
+		q.moveToEnd(j)
+	}
+
+	slices.SortFunc(q.listed, q.byPlace)
+	for i, j := range q.listed {
+		jobs[i] = j.JobState
 	}
 	return nil
 }
 
-// addNew appends the jobs that q has not seen before to level 0.
-func (q *feedbackQueue) addNew(jobs []*sim.JobState) {
-	for _, job := range jobs {
-		if q.byJob[job] != nil {
-			continue
-		}
-		j := &tiresiasJob{JobState: job, accountedAt: job.Submit}
-		q.byJob[job] = j
-		q.jobs = append(q.jobs, j)
-		q.levels[0] = append(q.levels[0], j)
+// stateOf returns the state of a job. A job that q has not seen before joins the end of level 0.
+func (q *feedbackQueue) stateOf(job *sim.JobState) *tiresiasJob {
+	j := q.byJob.get(job)
+	if j == nil {
+		j = &tiresiasJob{JobState: job, accountedAt: job.Submit}
+		q.moveToEnd(j)
+		j.arrival = j.turn
+		q.byJob.put(job, j)
 	}
+	return j
 }
 
-func (q *feedbackQueue) dropEnded() {
-	for _, j := range q.jobs {
-		if j.Ended {
-			delete(q.byJob, j.JobState)
-		}
+// byPlace returns a negative number if a has priority over b.
+func (q *feedbackQueue) byPlace(a, b *tiresiasJob) int {
+	switch {
+	case a.level != b.level:
+		return a.level - b.level
+	case q.rank == nil:
+		return a.turn - b.turn
 	}
+	return cmp.Or(cmp.Compare(b.rank, a.rank), cmp.Compare(a.Submit, b.Submit), a.turn-b.turn)
+}
 
-	ended := func(j *tiresiasJob) bool { return j.Ended }
-	q.jobs = slices.DeleteFunc(q.jobs, ended)
-	for i := range q.levels {
-		q.levels[i] = slices.DeleteFunc(q.levels[i], ended)
+// compare implements steadyOrder.compare.
+func (q *feedbackQueue) compare(a, b *sim.JobState) int {
+	return q.byPlace(q.byJob.get(a), q.byJob.get(b))
+}
+
+// pinned implements steadyOrder.pinned. A job that has failed still counts as running until afterPass sees it.
+func (q *feedbackQueue) pinned(job *sim.JobState) bool {
+	j := q.byJob.get(job)
+	return j.runs || q.canPromote(j) || q.renumbersAll()
+}
+
+// started implements steadyOrder.started.
+func (q *feedbackQueue) started(now sim.Time, job *sim.JobState) {
+	j := q.byJob.get(job)
+	if i, isListed := slices.BinarySearchFunc(q.listed, j, q.byPlace); !isListed {
+		q.account(now, j)
+		q.listed = slices.Insert(q.listed, i, j)
 	}
 }
 
@@ -173,14 +195,14 @@ func (q *feedbackQueue) account(now sim.Time, j *tiresiasJob) {
 	case j.runs:
 		j.ran += elapsed
 		if q.canDemote(j) && q.service(j) >= q.limits[j.level] {
-			q.move(j, j.level+1)
+			j.level++
 		}
 	case j.ran > 0: // the wait before a job first runs does not count
 		j.waited += elapsed
 		if q.canPromote(j) && j.waited >= q.promoteAfter(j) {
 			j.ran = 0
 			j.waited = 0
-			q.move(j, 0)
+			j.level = 0
 		}
 	}
 
@@ -210,26 +232,33 @@ func (q *feedbackQueue) promoteAfter(j *tiresiasJob) time.Duration {
 	return time.Duration(float64(j.ran) * q.promote).Truncate(time.Second)
 }
 
-// move moves j to the end of another level.
-func (q *feedbackQueue) move(j *tiresiasJob, to int) {
-	from := j.level
-	q.levels[from] = slices.DeleteFunc(q.levels[from], func(other *tiresiasJob) bool { return other == j })
-	q.levels[to] = append(q.levels[to], j)
-	j.level = to
+// moveToEnd moves j to the end of its level.
+func (q *feedbackQueue) moveToEnd(j *tiresiasJob) {
+	q.lastTurn++
+	j.turn = q.lastTurn
+}
+
+// moveToFront moves j to the front of its level.
+func (q *feedbackQueue) moveToFront(j *tiresiasJob) {
+	q.firstTurn--
+	j.turn = q.firstTurn
+}
+
+// renumbersAll reports whether all turns must record the order of the latest pass. If running jobs do not move
+// ahead, that order breaks the tie when a running job reaches the rank of a queued one.
+func (q *feedbackQueue) renumbersAll() bool {
+	return q.fixedOrder && q.rank != nil
 }
 
 // afterPass records which jobs are running, reorders the levels accordingly, and returns the time of
 // the next demotion or promotion.
 func (q *feedbackQueue) afterPass(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
 	next := sim.Never
-	for _, j := range q.jobs {
+	for _, j := range slices.Backward(q.listed) { // so that the jobs that move keep their order
 		j.runs = runs(j.JobState)
 		next = min(next, q.nextMove(v.Now(), j))
-	}
-
-	if !q.fixedOrder {
-		for _, level := range q.levels {
-			slices.SortStableFunc(level, func(a, b *tiresiasJob) int { return trueFirst(a.runs, b.runs) })
+		if (j.runs && !q.fixedOrder) || q.renumbersAll() {
+			q.moveToFront(j)
 		}
 	}
 	return next

@@ -1,0 +1,209 @@
+package policy
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/internal/deque"
+)
+
+// A backlog holds the queued jobs of a [Policy], so that the cost of a pass does not grow with their number.
+//
+// An admitted job is either listed in Policy.jobs or parked in the backlog. The Order sorts only the listed
+// jobs, and the policy then parks those that are queued. The Preemption gets the claims of the listed jobs,
+// and uses merge to visit as many parked jobs as it can serve. A job that starts is listed again.
+//
+// Parked jobs are divided into classes of the same size, so that merge can skip all jobs that are too large
+// at once. For example, let the letters give the order of priority, and let two GPUs be free:
+//
+//	listed:          A D
+//	parked, 1 GPU:   E G H ...
+//	parked, 8 GPUs:  B C F ...
+//
+// A pass that backfills visits A, D, E and G. It skips the second class because B does not fit, and the
+// rest of the first class because E and G have taken the free GPUs.
+//
+// The zero value parks no jobs.
+type backlog struct {
+	order steadyOrder
+	// sort and run are the components that know of the backlog. Any others must see all jobs.
+	sort, run reflect.Value
+
+	classes  []*jobClass // none is empty
+	byKey    map[classKey]*jobClass
+	admitted jobMap[int] // position in the order of admission
+	count    int         // jobs admitted so far
+	view     *sim.View   // for order.key
+	pool     *sim.Pool   // only for Constrains
+	spare    *cursorHeap // reused by merge
+}
+
+// A steadyOrder describes an [Order] under which two queued jobs of the same class never change places.
+// All fields are optional. The zero value describes [FIFO].
+type steadyOrder struct {
+	// key and compare order the listed and parked jobs as the latest Sort would. The smallest key comes
+	// first, compare breaks ties, and the remaining ties go to the job that was admitted first.
+	key     sortKey
+	compare func(a, b *sim.JobState) int
+	// group divides the classes further.
+	group func(j *sim.JobState) jobGroup
+	// pinned reports whether Sort must keep seeing a queued job.
+	pinned func(j *sim.JobState) bool
+	// started is called when a parked job starts, before [Trigger.Next].
+	started func(now sim.Time, j *sim.JobState)
+	// merges reports that Sort visits the parked jobs itself, and returns claims for them.
+	merges bool
+}
+
+// A jobGroup holds the properties by which an order or a preemption tells jobs of the same size apart.
+type jobGroup struct {
+	user            string
+	priority        float64
+	limitsSwitches  bool
+	hasDefaultLimit bool // and all of it is left
+}
+
+// A classKey holds what the jobs of a class have in common.
+type classKey struct {
+	jobGroup
+	gpus, minGPUs int
+	constrained   bool // see [sim.Pool.Constrains]
+}
+
+// A jobClass holds parked jobs in priority order.
+type jobClass struct {
+	classKey
+	jobs deque.List[*sim.JobState]
+}
+
+// enabled reports whether b parks jobs.
+func (b *backlog) enabled() bool { return b.byKey != nil }
+
+// suits reports whether p still has the components for which b was made. A user may have replaced them, or
+// only their functions. Functions are not comparable, but their Values are equal only for the same closure.
+func (b *backlog) suits(p *Policy) bool {
+	return b.sort == reflect.ValueOf(p.Order.Sort) && b.run == reflect.ValueOf(p.Preemption.Run)
+}
+
+// admit records that j is the latest job to be admitted.
+func (b *backlog) admit(j *sim.JobState) {
+	if b.enabled() {
+		b.admitted.put(j, b.count)
+		b.count++
+	}
+}
+
+// keyed returns j with its current key.
+func (b *backlog) keyed(j *sim.JobState) keyedJob {
+	if b.order.key == nil {
+		return keyedJob{job: j}
+	}
+	return keyedJob{key: b.order.key(b.view, j), job: j}
+}
+
+// compareKeyed returns a negative number if x has priority over y.
+func (b *backlog) compareKeyed(x, y keyedJob) int {
+	if order := cmp.Compare(x.key, y.key); order != 0 {
+		return order
+	}
+	if b.order.compare != nil {
+		if order := b.order.compare(x.job, y.job); order != 0 {
+			return order
+		}
+	}
+	return b.admitted.get(x.job) - b.admitted.get(y.job)
+}
+
+// precedes reports whether x has priority over y.
+func (b *backlog) precedes(x, y *sim.JobState) bool {
+	return b.compareKeyed(b.keyed(x), b.keyed(y)) < 0
+}
+
+// search returns the index at which j belongs among the sorted jobs.
+func (b *backlog) search(jobs []*sim.JobState, j *sim.JobState) int {
+	i, _ := slices.BinarySearchFunc(jobs, b.keyed(j), func(other *sim.JobState, j keyedJob) int {
+		return b.compareKeyed(b.keyed(other), j)
+	})
+	return i
+}
+
+// canPark reports whether passes can do without seeing the listed job j.
+func (b *backlog) canPark(v *sim.View, j *sim.JobState) bool {
+	// A progress model may change its estimates at any time.
+	if !j.Waiting() || j.Progress() != nil || v.Explaining(j) {
+		return false
+	}
+	return b.order.pinned == nil || !b.order.pinned(j)
+}
+
+// park moves the jobs that passes need not see from listed to b, and returns the others.
+func (b *backlog) park(v *sim.View, listed []*sim.JobState) []*sim.JobState {
+	if !b.enabled() {
+		return listed
+	}
+	if b.pool == nil {
+		b.view = v
+		b.pool = v.Free().Clone()
+	}
+
+	return slices.DeleteFunc(listed, func(j *sim.JobState) bool {
+		if !b.canPark(v, j) {
+			return false
+		}
+		b.add(j)
+		return true
+	})
+}
+
+// add inserts j into its class.
+func (b *backlog) add(j *sim.JobState) {
+	key := b.keyOf(j)
+	class := b.byKey[key]
+	if class == nil {
+		class = &jobClass{classKey: key}
+		b.byKey[key] = class
+		b.classes = append(b.classes, class)
+	}
+
+	i := b.search(class.jobs.All(), j)
+	class.jobs.Insert(i, j)
+}
+
+func (b *backlog) keyOf(j *sim.JobState) classKey {
+	key := classKey{gpus: j.GPUs, minGPUs: j.MinGPUs(), constrained: b.pool.Constrains(j.Job)}
+	if b.order.group != nil {
+		key.jobGroup = b.order.group(j)
+	}
+	return key
+}
+
+// remove deletes j from b, and reports whether it was parked.
+func (b *backlog) remove(j *sim.JobState) bool {
+	if len(b.classes) == 0 {
+		return false
+	}
+	class := b.byKey[b.keyOf(j)]
+	if class == nil {
+		return false
+	}
+
+	// A binary search could miss a job that has changed. Jobs that start are near the front anyway.
+	i := slices.Index(class.jobs.All(), j)
+	if i < 0 {
+		return false
+	}
+	class.jobs.Delete(i)
+
+	if class.jobs.Len() == 0 {
+		delete(b.byKey, class.classKey)
+		b.classes = slices.DeleteFunc(b.classes, func(other *jobClass) bool { return other == class })
+	}
+	return true
+}
+
+// hasConstrained reports whether a parked job needs more than a number of GPUs.
+func (b *backlog) hasConstrained() bool {
+	return slices.ContainsFunc(b.classes, func(class *jobClass) bool { return class.constrained })
+}

@@ -1,0 +1,88 @@
+package policy
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/workload"
+)
+
+// parkingPolicies lists the policies that have a backlog, with long rounds to keep the tests short.
+var parkingPolicies = []string{
+	"fifo", "fifo-backfill", "smallest", "srtf", "srsf", "las,round=30m", "tiresias", "tiresias-time", "gittins",
+	"optimus,round=30m", "synergy,round=30m", "synergy,order=las,round=30m", "synergy,order=srtf,round=30m",
+	"drs", "runai", "specon,every=30m", "slurm,period=30m",
+}
+
+// overloaded returns a simulation whose queue grows in proportion to the number of jobs.
+func overloaded(tb testing.TB, spec string, jobs int) (sim.Config, *Policy) {
+	tb.Helper()
+	cluster, err := sim.Uniform(16, 8, sim.FlatNetwork(10))
+	require.NoError(tb, err)
+	trace, err := workload.Generate(workload.Spec{Mix: "gangs", Load: 3, Jobs: jobs, Users: 3, Seed: 1}, cluster.GPUs())
+	require.NoError(tb, err)
+	scheduler, err := New(spec, &Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}})
+	require.NoError(tb, err)
+
+	config := sim.Config{Cluster: cluster, Scheduler: scheduler, Submitters: []sim.Submitter{trace.Submitter()}}
+	return config, scheduler.(*Policy)
+}
+
+// countWork returns how often a simulation looks at a job, either in the list of a pass or in the backlog.
+func countWork(t *testing.T, spec string, jobs int) int {
+	t.Helper()
+	config, p := overloaded(t, spec, jobs)
+	work := 0
+
+	next := p.Trigger.Next
+	p.Trigger.Next = func(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
+		work += len(p.jobs)
+		return next(v, runs)
+	}
+
+	// The backlog takes the key of each job that it visits or compares.
+	key := p.backlog.order.key
+	p.backlog.order.key = func(v *sim.View, j *sim.JobState) float64 {
+		work++
+		if key == nil {
+			return 0
+		}
+		return key(v, j)
+	}
+
+	_, err := sim.Run(t.Context(), config)
+	require.NoError(t, err)
+	return work
+}
+
+// TestWorkGrowsWithJobs checks that a pass does not look at the whole queue. If it did, ten times the jobs
+// would take about a hundred times the work.
+func TestWorkGrowsWithJobs(t *testing.T) {
+	for _, spec := range parkingPolicies {
+		t.Run(spec, func(t *testing.T) {
+			few := countWork(t, spec, 500)
+			many := countWork(t, spec, 5000)
+			t.Logf("work grows %.1f times", float64(many)/float64(few))
+			assert.LessOrEqual(t, many, 15*few)
+		})
+	}
+}
+
+func BenchmarkOverloaded(b *testing.B) {
+	for _, spec := range parkingPolicies {
+		for _, jobs := range []int{2000, 20000} {
+			b.Run(fmt.Sprintf("%s/jobs=%d", spec, jobs), func(b *testing.B) {
+				for b.Loop() {
+					config, _ := overloaded(b, spec, jobs)
+					_, err := sim.Run(b.Context(), config)
+					require.NoError(b, err)
+				}
+				b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*jobs), "ns/job")
+			})
+		}
+	}
+}
