@@ -173,11 +173,13 @@ func (b *backfiller) canAffectParked() bool {
 	}
 
 	return slices.ContainsFunc(b.policy.backlog.classes, func(class *jobClass) bool {
-		available := b.pool.Total()
-		if class.hasDefaultLimit {
-			available = unreserved
+		switch {
+		case class.limitsSwitches:
+			return true
+		case class.hasDefaultLimit && class.gpus > unreserved:
+			return false
 		}
-		return class.gpus <= available || class.limitsSwitches
+		return hasUsable(b.pool.For(class.jobs.All()[0].Job), class.gpus)
 	})
 }
 

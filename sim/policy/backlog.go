@@ -15,8 +15,8 @@ import (
 // jobs, and the policy then parks those that are queued. The Preemption gets the claims of the listed jobs,
 // and uses merge to visit as many parked jobs as it can serve. A job that starts is listed again.
 //
-// Parked jobs are divided into classes of the same size, so that merge can skip all jobs that are too large
-// at once. For example, let the letters give the order of priority, and let two GPUs be free:
+// Parked jobs are divided into classes of the same size and needs, so that merge can skip at once all jobs that
+// do not fit. For example, let the letters give the order of priority, and let two GPUs be free:
 //
 //	listed:          A D
 //	parked, 1 GPU:   E G H ...
@@ -69,7 +69,24 @@ type jobGroup struct {
 type classKey struct {
 	jobGroup
 	gpus, minGPUs int
-	constrained   bool // see [sim.Pool.Constrains]
+	constrained   bool  // see [sim.Pool.Constrains]
+	needs         needs // zero unless constrained
+}
+
+// needs holds the fields of a job that determine which GPUs of a [sim.Pool] it can use.
+type needs struct {
+	cpus, memoryGB, proportionalSpeed float64
+	speeds, allowedNodes              uintptr // identities of the maps, which the jobs keep alive
+}
+
+func needsOf(j *sim.Job) needs {
+	return needs{
+		cpus:              j.CPUs,
+		memoryGB:          j.MemoryGB,
+		proportionalSpeed: j.ProportionalSpeed,
+		speeds:            reflect.ValueOf(j.Speeds).Pointer(),
+		allowedNodes:      reflect.ValueOf(j.AllowedNodes).Pointer(),
+	}
 }
 
 // A jobClass holds parked jobs in priority order.
@@ -173,6 +190,9 @@ func (b *backlog) add(j *sim.JobState) {
 
 func (b *backlog) keyOf(j *sim.JobState) classKey {
 	key := classKey{gpus: j.GPUs, minGPUs: j.MinGPUs(), constrained: b.pool.Constrains(j.Job)}
+	if key.constrained {
+		key.needs = needsOf(j.Job)
+	}
 	if b.order.group != nil {
 		key.jobGroup = b.order.group(j)
 	}

@@ -35,7 +35,10 @@ func newScenario(r *rand.Rand) *scenario {
 	s := &scenario{strict: sometimes(), explainID: r.IntN(2 * jobs)}
 	s.overrides.Placement = oneOf("", "", "consolidate", "random")
 	s.overrides.Admission = oneOf("", "", "load=4")
+
 	needsCPUs := sometimes()
+	needsNodes := sometimes()
+	partitions := []map[string]bool{{"a": true, "b": true}, {"b": true, "c": true}}
 	for id := range jobs {
 		j := &sim.Job{ID: id, User: oneOf("a", "b", "c"), GPUs: 1 + r.IntN(6), Duration: upTo(12), Checkpoint: upTo(3)}
 		j.Submit = sim.Time(id/4) * 10 * time.Minute
@@ -50,8 +53,11 @@ func newScenario(r *rand.Rand) *scenario {
 		if sometimes() {
 			j.Limit = upTo(20)
 		}
-		if needsCPUs && sometimes() {
-			j.CPUs = 2
+		if needsCPUs {
+			j.CPUs = float64(r.IntN(4))
+		}
+		if needsNodes && sometimes() {
+			j.AllowedNodes = partitions[r.IntN(len(partitions))]
 		}
 		s.jobs = append(s.jobs, j)
 	}
@@ -128,7 +134,7 @@ func TestParkingKeepsSchedule(t *testing.T) {
 }
 
 func TestWrappedPreemptionSeesAllJobs(t *testing.T) {
-	config, p := overloaded(t, "fifo", 50)
+	config, p := overloaded(t, "fifo", 50, 0)
 	p.Preemption.Run = func(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 		require.Len(t, claims, len(v.Waiting())+len(v.Running()))
 		return NoPreemption.Run(p, v, claims)

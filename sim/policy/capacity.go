@@ -40,9 +40,7 @@ func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) []
 
 	var decisions []sim.Decision
 	blocked := false // an earlier job got no GPUs, and the policy does not backfill
-	matters := func(c Claim) bool {
-		return !blocked && (min(c.GPUs, c.MinGPUs()) <= r.available.Total() || p.Launch.Strict)
-	}
+	matters := func(c Claim) bool { return !blocked && (p.Launch.Strict || r.hasRoom(c)) }
 	for c, lower := range p.inOrder(claims, matters) {
 		d := c.withoutGPUs()
 		if !blocked {
@@ -69,9 +67,7 @@ func (r *reallocation) decide(c Claim, lower []Claim) sim.Decision {
 		return c.withoutGPUs()
 	}
 
-	// Total is checked first because it does not have to visit every node.
-	minGPUs := min(c.GPUs, c.MinGPUs())
-	if r.available.Total() < minGPUs || c.usable(r.view, r.available) < minGPUs {
+	if !r.hasRoom(c) {
 		explain(r.view, []Claim{c}, func(Claim) string {
 			return "after higher-priority jobs, " + shortage(r.available, c)
 		})
@@ -86,6 +82,13 @@ func (r *reallocation) decide(c Claim, lower []Claim) sim.Decision {
 		}
 	}
 	return r.displace(c, lower)
+}
+
+// hasRoom reports whether the jobs of higher priority leave enough GPUs for c at its minimum size.
+func (r *reallocation) hasRoom(c Claim) bool {
+	// Total is checked first because it does not have to visit every node.
+	minGPUs := min(c.GPUs, c.MinGPUs())
+	return minGPUs <= r.available.Total() && minGPUs <= c.usable(r.view, r.available)
 }
 
 // displace places c on idle GPUs. If they do not suffice or its placement declines them, it takes the

@@ -18,13 +18,23 @@ var parkingPolicies = []string{
 	"drs", "runai", "specon,every=30m", "slurm,period=30m",
 }
 
-// overloaded returns a simulation whose queue grows in proportion to the number of jobs.
-func overloaded(tb testing.TB, spec string, jobs int) (sim.Config, *Policy) {
+// overloaded returns a simulation whose queue grows in proportion to the number of jobs. With 2 CPUs
+// per GPU, the jobs leave half of the GPUs free.
+func overloaded(tb testing.TB, spec string, jobs int, cpusPerGPU float64) (sim.Config, *Policy) {
 	tb.Helper()
-	cluster, err := sim.Uniform(16, 8, sim.FlatNetwork(10))
+	var nodes []sim.Node
+	for n := range 16 {
+		nodes = append(nodes, sim.Node{Name: fmt.Sprint("n", n), GPUs: 8, CPUs: 8})
+	}
+	cluster, err := sim.New(sim.FlatNetwork(10), nodes)
 	require.NoError(tb, err)
+
 	trace, err := workload.Generate(workload.Spec{Mix: "gangs", Load: 3, Jobs: jobs, Users: 3, Seed: 1}, cluster.GPUs())
 	require.NoError(tb, err)
+	for _, j := range trace.Jobs {
+		j.CPUs = cpusPerGPU
+	}
+
 	scheduler, err := New(spec, &Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}})
 	require.NoError(tb, err)
 
@@ -33,9 +43,9 @@ func overloaded(tb testing.TB, spec string, jobs int) (sim.Config, *Policy) {
 }
 
 // countWork returns how often a simulation looks at a job, either in the list of a pass or in the backlog.
-func countWork(t *testing.T, spec string, jobs int) int {
+func countWork(t *testing.T, spec string, jobs int, cpusPerGPU float64) int {
 	t.Helper()
-	config, p := overloaded(t, spec, jobs)
+	config, p := overloaded(t, spec, jobs, cpusPerGPU)
 	work := 0
 
 	next := p.Trigger.Next
@@ -62,13 +72,17 @@ func countWork(t *testing.T, spec string, jobs int) int {
 // TestWorkGrowsWithJobs checks that a pass does not look at the whole queue. If it did, ten times the jobs
 // would take about a hundred times the work.
 func TestWorkGrowsWithJobs(t *testing.T) {
+	check := func(t *testing.T, spec string, cpusPerGPU float64) {
+		few := countWork(t, spec, 400, cpusPerGPU)
+		many := countWork(t, spec, 4000, cpusPerGPU)
+		assert.LessOrEqual(t, many, 15*few)
+	}
+
 	for _, spec := range parkingPolicies {
-		t.Run(spec, func(t *testing.T) {
-			few := countWork(t, spec, 500)
-			many := countWork(t, spec, 5000)
-			t.Logf("work grows %.1f times", float64(many)/float64(few))
-			assert.LessOrEqual(t, many, 15*few)
-		})
+		t.Run(spec, func(t *testing.T) { check(t, spec, 0) })
+	}
+	for _, spec := range []string{"fifo-backfill", "srtf", "drs"} {
+		t.Run(spec+" without enough CPUs", func(t *testing.T) { check(t, spec, 2) })
 	}
 }
 
@@ -77,7 +91,7 @@ func BenchmarkOverloaded(b *testing.B) {
 		for _, jobs := range []int{2000, 20000} {
 			b.Run(fmt.Sprintf("%s/jobs=%d", spec, jobs), func(b *testing.B) {
 				for b.Loop() {
-					config, _ := overloaded(b, spec, jobs)
+					config, _ := overloaded(b, spec, jobs, 0)
 					_, err := sim.Run(b.Context(), config)
 					require.NoError(b, err)
 				}

@@ -64,8 +64,11 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 	// Shrinking only turns surplus GPUs into free ones, so their sum never grows during the pass.
 	highest := highestQueuedPriority(p, claims)
 	mayStart := func(c Claim) bool {
-		missing := min(c.GPUs, c.MinGPUs()) - plan.pool.Total()
-		return missing <= 0 || (a.shrinks && missing <= plan.surplus(claims, highest))
+		minGPUs := min(c.GPUs, c.MinGPUs())
+		if surplus := plan.surplus(claims, highest); a.shrinks && surplus > 0 {
+			return minGPUs <= plan.pool.Total()+surplus
+		}
+		return hasUsable(plan.pool.For(c.Job), minGPUs)
 	}
 
 	var running []Claim

@@ -342,8 +342,7 @@ func (p *Policy) place(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, plac
 
 // placeIn is like place but leaves the call to [sim.Pool.For], if any, to the caller.
 func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, placeResult) {
-	// Total is an upper bound of Usable, which may have to visit every node.
-	if pool.Total() < c.GPUs || pool.Usable() < c.GPUs {
+	if !hasUsable(pool, c.GPUs) {
 		return sim.Decision{}, placeNoCapacity
 	}
 
@@ -360,6 +359,12 @@ func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, pl
 		d.Delay += p.exitDelay(v, alloc)
 	}
 	return d, placeOK
+}
+
+// hasUsable reports whether the selected job of pool can use so many of its GPUs.
+func hasUsable(pool *sim.Pool, gpus int) bool {
+	// Total is an upper bound of Usable, which may have to visit every node.
+	return gpus <= pool.Total() && gpus <= pool.Usable()
 }
 
 // exitDelay returns the longest exit time among the jobs still running on alloc. These are the jobs

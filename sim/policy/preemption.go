@@ -14,7 +14,7 @@ var NoPreemption = Preemption{Name: "none", Run: startQueued}
 func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	var decisions []sim.Decision
 	pool := v.Free()
-	matters := func(c Claim) bool { return c.GPUs <= pool.Total() || p.Launch.Strict }
+	matters := func(c Claim) bool { return p.Launch.Strict || hasUsable(pool.For(c.Job), c.GPUs) }
 	for c, later := range p.inOrder(claims, matters) {
 		if pool.Total() == 0 {
 			noneFree := func(queued Claim) string {

@@ -219,14 +219,14 @@ func (f *fairSharePass) decisions() []sim.Decision {
 }
 
 // startAll calls startOne until no job starts.
-func (f *fairSharePass) startAll(eligible func(u *user, gpus int) bool, start func(*userJob) bool) {
+func (f *fairSharePass) startAll(eligible func(*user, Claim) bool, start func(*userJob) bool) {
 	for f.startOne(eligible, start) {
 	}
 }
 
-// startOne calls start on the queued jobs of an eligible size, those of the least saturated user first,
+// startOne calls start on the eligible queued jobs, those of the least saturated user first,
 // until it reports success. It reports whether that happened.
-func (f *fairSharePass) startOne(eligible func(u *user, gpus int) bool, start func(*userJob) bool) bool {
+func (f *fairSharePass) startOne(eligible func(*user, Claim) bool, start func(*userJob) bool) bool {
 	slices.SortStableFunc(f.users, bySaturation)
 	for _, u := range f.users {
 		if f.startOneOf(u, eligible, start) {
@@ -237,9 +237,9 @@ func (f *fairSharePass) startOne(eligible func(u *user, gpus int) bool, start fu
 }
 
 // startOneOf is like startOne for the jobs of one user.
-func (f *fairSharePass) startOneOf(u *user, eligible func(u *user, gpus int) bool, start func(*userJob) bool) bool {
+func (f *fairSharePass) startOneOf(u *user, eligible func(*user, Claim) bool, start func(*userJob) bool) bool {
 	parked := &f.policy.backlog
-	wanted := func(c Claim) bool { return eligible(u, c.GPUs) }
+	wanted := func(c Claim) bool { return eligible(u, c) }
 	try := func(j *userJob) bool { return !j.runs() && wanted(j.Claim) && start(j) }
 
 	next := 0 // index of the first job in u.jobs that has not been tried
@@ -262,8 +262,8 @@ func (f *fairSharePass) startOneOf(u *user, eligible func(u *user, gpus int) boo
 	return slices.ContainsFunc(u.jobs[next:], try)
 }
 
-// mayFit reports whether so many GPUs are free.
-func (f *fairSharePass) mayFit(_ *user, gpus int) bool { return gpus <= f.pool.Total() }
+// mayFit reports whether c can use enough of the free GPUs.
+func (f *fairSharePass) mayFit(_ *user, c Claim) bool { return hasUsable(f.pool.For(c.Job), c.GPUs) }
 
 // startOnFreeGPUs starts j if it fits, and reports whether it did.
 func (f *fairSharePass) startOnFreeGPUs(j *userJob) bool {
@@ -277,7 +277,7 @@ func (f *fairSharePass) startOnFreeGPUs(j *userJob) bool {
 // reclaim starts the jobs that keep their users within a limit, by preempting users who are above it. It
 // ends because no user rises above the limit meanwhile.
 func (f *fairSharePass) reclaim(limit func(*user) int) {
-	withinLimit := func(u *user, gpus int) bool { return u.allocated+gpus <= limit(u) }
+	withinLimit := func(u *user, c Claim) bool { return u.allocated+c.GPUs <= limit(u) }
 	f.startAll(withinLimit, func(j *userJob) bool {
 		switch d, result := f.policy.place(f.view, f.pool, j.Claim); result {
 		case placeOK:
