@@ -53,7 +53,7 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 		placement: p.Placement,
 		view:      v,
 		pool:      v.Free(),
-		allocs:    map[*sim.JobState][]sim.GPU{},
+		allocs:    make(map[*sim.JobState][]sim.GPU, len(claims)),
 	}
 	for _, c := range claims {
 		if !c.Waiting() {
@@ -71,14 +71,13 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 		return hasUsable(plan.pool.For(c.Job), minGPUs)
 	}
 
-	var running []Claim
+	running := make([]Claim, 0, len(claims))
 	for c, later := range p.inOrder(claims, mayStart) {
-		if c.Waiting() {
-			if started := plan.start(c); !started && a.shrinks {
-				plan.startByShrinking(c, later)
-			}
+		runs := !c.Waiting() || plan.start(c)
+		if !runs && a.shrinks {
+			runs = plan.startByShrinking(c, later)
 		}
-		if plan.allocs[c.JobState] != nil {
+		if runs {
 			running = append(running, c)
 		}
 	}
@@ -153,8 +152,8 @@ func (s *scalingPlan) surplus(claims []Claim, priority float64) int {
 }
 
 // startByShrinking takes one GPU at a time from the later jobs that have a lower priority, lowest
-// first, until c starts. If c still does not fit, the plan is rolled back.
-func (s *scalingPlan) startByShrinking(c Claim, later []Claim) {
+// first, until c starts. If c still does not fit, the plan is rolled back. It reports whether c starts.
+func (s *scalingPlan) startByShrinking(c Claim, later []Claim) bool {
 	savedPool := s.pool.Clone()
 	savedAllocs := map[*sim.JobState][]sim.GPU{}
 
@@ -171,13 +170,14 @@ func (s *scalingPlan) startByShrinking(c Claim, later []Claim) {
 			alloc = slices.Clone(alloc[:last])
 			s.allocs[victim.JobState] = alloc
 			if started := s.start(c); started {
-				return
+				return true
 			}
 		}
 	}
 
 	s.pool = savedPool
 	maps.Copy(s.allocs, savedAllocs)
+	return false
 }
 
 // grow adds free GPUs to a running job, up to its maximum size.
