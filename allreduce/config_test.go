@@ -129,7 +129,7 @@ func TestReductionOrderVariable(t *testing.T) {
 	ring := withAlgorithm(allreduce.Config{}, "ring")
 	errorByValue := map[string]string{
 		"rank": "cannot reduce in rank order",
-		"fast": "RINGO_REDUCTION_ORDER=fast",
+		"fast": `RINGO_REDUCTION_ORDER="fast"`,
 	}
 	for value, want := range errorByValue {
 		t.Setenv("RINGO_REDUCTION_ORDER", value)
@@ -172,5 +172,5 @@ func TestProfileFile(t *testing.T) {
 
 	_, err = allreduce.Config{WorldSize: 1}.Resolve()
 	assert.ErrorIs(t, err, allreduce.ErrInvalid)
-	assert.ErrorContains(t, err, "RINGO_PROFILE="+file)
+	assert.ErrorContains(t, err, `RINGO_PROFILE="`+file)
 }

@@ -2,7 +2,6 @@ package allreduce
 
 import (
 	"log/slog"
-	"strconv"
 	"testing"
 	"time"
 
@@ -39,7 +38,7 @@ func TestEnvironmentDefaults(t *testing.T) {
 			t.Setenv(name, value)
 			_, err := Config{}.complete()
 			assert.ErrorIs(t, err, ErrInvalid)
-			assert.ErrorContains(t, err, name+"="+strconv.Quote(value))
+			assert.Regexp(t, name+`="?`+value, err)
 		})
 	}
 }

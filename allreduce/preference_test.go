@@ -2,6 +2,7 @@ package allreduce_test
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -158,7 +159,7 @@ func TestValuesOfTuningVariables(t *testing.T) {
 					continue
 				}
 				assert.ErrorIs(t, err, allreduce.ErrInvalid)
-				assert.ErrorContains(t, err, assignment+": ")
+				assert.ErrorContains(t, err, name+"="+strconv.Quote(value)+": ")
 				assert.ErrorContains(t, err, want)
 			}
 		})

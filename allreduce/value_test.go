@@ -100,9 +100,12 @@ func checkCopy[T any](ctx context.Context, t *testing.T, g *allreduce.Group, val
 	assert.NoError(t, err)
 	assert.Equal(t, slices.Repeat([]T{want}, g.Size()), all)
 
+	// The send of a large value waits for its receive.
 	next, previous := ringNeighbors(g)
-	assert.NoError(t, allreduce.SendValue(ctx, g, value, next, 7))
+	sent := make(chan error, 1)
+	go func() { sent <- allreduce.SendValue(ctx, g, value, next, 7) }()
 	got, status, err := allreduce.RecvValue[T](ctx, g, allreduce.AnySource, allreduce.AnyTag)
+	assert.NoError(t, <-sent)
 	assert.NoError(t, err)
 	assert.Equal(t, want, got)
 	assert.Equal(t, previous, status.Source)

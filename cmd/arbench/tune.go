@@ -21,6 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
@@ -68,7 +69,7 @@ func (o *tuneOptions) chooseOutput(c *cobra.Command, _ []string) error {
 			return err
 		}
 	}
-	return cli.CheckOutputs(c, os.Getenv("RINGO_TOKEN_FILE"))
+	return cli.CheckOutputs(c, env.Get("RINGO_TOKEN_FILE"))
 }
 
 // run measures the costs and saves the profile. Under a launcher, all ranks measure the links between

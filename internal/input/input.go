@@ -31,9 +31,6 @@ var (
 // ErrTooLarge is wrapped by the error for input past its limit.
 var ErrTooLarge = errors.New("input is too large")
 
-// MaxBytes returns the size of the largest file of kind k.
-func (k Kind) MaxBytes() int { return k.maxBytes }
-
 func (k Kind) tooLarge() error {
 	return fmt.Errorf("%w: the limit for %s is %s; check that this is the right file, or pass a part of it",
 		ErrTooLarge, k.name, bytesize.Format(k.maxBytes))

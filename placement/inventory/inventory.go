@@ -267,7 +267,7 @@ func (in *contents) addDocument(doc []byte) error {
 		return in.addKubernetes(slices.Concat([]byte("["), doc, []byte("]")))
 	case keys.Version != nil || hasSlots(keys.Nodes): // the version is optional
 		if in.native != nil {
-			return input.ErrFurtherDocument
+			return errors.New("there is a second topology; pass only one")
 		}
 		return json.Unmarshal(doc, &in.native)
 	}
@@ -296,20 +296,24 @@ func (in *contents) addArray(doc []byte) error {
 }
 
 // toJSON returns the JSON encoding of each nonempty document in a JSON or YAML file.
-func toJSON(text []byte) ([][]byte, error) {
-	if json.Valid(text) {
-		return [][]byte{bytes.TrimSpace(text)}, nil
+func toJSON(content []byte) ([][]byte, error) {
+	if json.Valid(content) {
+		return [][]byte{bytes.TrimSpace(content)}, nil
 	}
 
 	var documents [][]byte
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder := yaml.NewDecoder(bytes.NewReader(content))
 	for {
-		var value any
-		err := decoder.Decode(&value)
+		node, err := text.NextDocument(decoder)
 		if errors.Is(err, io.EOF) {
 			return documents, nil
 		}
 		if err != nil {
+			return nil, err
+		}
+
+		var value any
+		if err := node.Decode(&value); err != nil {
 			return nil, err
 		}
 		if value == nil {

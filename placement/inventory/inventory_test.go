@@ -138,7 +138,7 @@ func TestInvalidInput(t *testing.T) {
 		"NodeName=" + strings.Repeat("n", 300) + "[0-999][0-999]": "32 MiB of names",
 		"NodeName=n[0-999][0-999]":                                "more than 262144 nodes",
 		`{"version": 1, "nodes": [{"nic": 4}]}`:                   `unknown field "nic"`,
-		native + "\n---\n" + native:                               "after its first document",
+		native + "\n---\n" + native:                               "a second topology",
 		"SwitchName=a Nodes=n[1-9999999999]":                      "invalid range",
 		"SwitchName=a Nodes=n1, n2":                               `unexpected "n2"`,
 		"SwitchName=a Switches=a":                                 "cycle",

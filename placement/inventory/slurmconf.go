@@ -21,6 +21,8 @@ const (
 	maxNodes        = 1 << 18
 	maxNames        = 1 << 22 // in all host lists together
 	maxNameBytes    = 1 << 26 // likewise
+	maxStatement    = 1 << 21 // in bytes
+	maxIncludes     = 1 << 12
 	maxIncludeDepth = 4
 
 	// Limits on the numbers in a NodeName statement, far above those of any real node.
@@ -38,6 +40,8 @@ var (
 	scontrolOutput = regexp.MustCompile(`(?m)^[^#\n]* (CPUTot|TotalCPUs)=`)
 	parenthesized  = regexp.MustCompile(`\([^)]*\)`)
 )
+
+var errTooManyNodes = fmt.Errorf("the cluster has more than %d nodes", maxNodes)
 
 // record maps the lowercase parameter names of one statement to their values.
 type record map[string]string
@@ -62,6 +66,7 @@ type slurmConfig struct {
 	unknownGPUs []string // the nodes whose jobs may use any of their GPUs
 	names       int      // expanded so far
 	nameBytes   int      // their total length
+	includes    int      // directives so far
 }
 
 func newSlurmConfig() *slurmConfig {
@@ -86,6 +91,10 @@ func (s *slurmConfig) expand(list string) ([]string, error) {
 	}
 
 	names, err := hostlist.Expand(strings.Join(parts, ","))
+	if len(names) > maxNodes {
+		return nil, errTooManyNodes
+	}
+
 	s.names += len(names)
 	for _, name := range names {
 		s.nameBytes += len(name)
@@ -130,6 +139,10 @@ func statements(text string) []statement {
 // parseConf adds a file in the syntax of slurm.conf. depth counts the Include directives that led to it.
 func (s *slurmConfig) parseConf(f File, depth int) error {
 	for _, st := range statements(string(f.Text)) {
+		if len(st.text) > maxStatement {
+			return fmt.Errorf("line %d: the statement has more than %d MiB", st.line, maxStatement>>20)
+		}
+
 		var err error
 		if m := slurmInclude.FindStringSubmatch(st.text); m != nil {
 			err = s.include(filepath.Dir(f.Name), m[1], depth)
@@ -146,6 +159,10 @@ func (s *slurmConfig) parseConf(f File, depth int) error {
 func (s *slurmConfig) include(dir, name string, depth int) error {
 	if depth == maxIncludeDepth {
 		return fmt.Errorf("more than %d nested includes", maxIncludeDepth)
+	}
+	s.includes++
+	if s.includes > maxIncludes {
+		return fmt.Errorf("more than %d includes", maxIncludes)
 	}
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(dir, name)
@@ -180,6 +197,11 @@ func (s *slurmConfig) parseStatement(text string) error {
 	kind := strings.ToLower(firstName)
 	r := record{}
 	maps.Copy(r, s.defaults[kind])
+
+	// The first value wins in the output of scontrol, which ends with free text such as "Reason=state=bad".
+	if strings.Contains(text, " CPUTot=") || strings.Contains(text, " TotalCPUs=") {
+		slices.Reverse(fields)
+	}
 	for _, field := range fields {
 		name, value := field[1], field[2]
 		r[strings.ToLower(name)] = strings.Trim(value, `"`)
@@ -233,14 +255,14 @@ func (s *slurmConfig) addNodes(r record) error {
 	}
 
 	if len(s.nodes)+len(names) > maxNodes {
-		return fmt.Errorf("the cluster has more than %d nodes", maxNodes)
+		return errTooManyNodes
 	}
 
 	s.threads = max(s.threads, cpusPerCore(r, resources[CPU]))
 	gpus, gpuType := ParseGRES(r["gres"])
 	maps.Copy(resources, gpus)
 	features := splitList(cmp.Or(r["features"], r["feature"], r["availablefeatures"]))
-	used, knowsGPUs, err := usedResources(r)
+	used, knowsGPUs, err := usedResources(r, resources[CPU])
 	if err != nil {
 		return err
 	}
@@ -371,6 +393,7 @@ func (s *slurmConfig) addDownNodes(r record) error {
 		return err
 	}
 	for _, name := range names {
+		name = memberName(name)
 		s.states[name] = append(s.states[name], cmp.Or(r["state"], "DOWN"))
 	}
 	return nil
@@ -406,7 +429,7 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	s.checkPlugin(c)
 	if len(s.unknownGPUs) > 0 {
 		c.warnf("the files do not tell which GPUs are in use on nodes with jobs, such as %s, so those GPUs count as free; "+
-			"use the output of scontrol -d show nodes", s.unknownGPUs[0])
+			"unless they are shared as shards, use the output of scontrol -d show nodes", s.unknownGPUs[0])
 	}
 
 	if err := s.assignPartitions(c); err != nil {

@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -23,35 +24,58 @@ const (
 	otherSuffixes    = "~#!-"
 )
 
-// acceptsJobs reports whether a node in a Slurm state such as "IDLE+DRAIN" can start a job.
-func acceptsJobs(state string, inReservation bool) bool {
-	for word := range strings.SplitSeq(strings.ToUpper(state), "+") {
+// openStates are the other states and flags.
+var openStates = []string{
+	"", "ALLOC", "ALLOCATED", "CLOUD", "COMPLETING", "DYNAMIC", "DYNAMIC_FUTURE", "DYNAMIC_NORM", "EXTERNAL", "IDLE", "MIXED", "PLANNED",
+	"POWER", "POWER_DOWN", "POWER_DRAIN", "POWER_UP", "POWERED_DOWN", "POWERING_UP", "RESUME", "UNDRAIN", "UNKNOWN",
+}
+
+// acceptsJobs reports whether a node in a Slurm state such as "IDLE+DRAIN" can start a job. It also returns a word
+// of the state that it does not know, or "".
+func acceptsJobs(state string, inReservation bool) (accepts bool, unknown string) {
+	accepts = true
+	for word := range strings.FieldsFuncSeq(strings.ToUpper(state), func(r rune) bool { return r == '+' || r == ',' }) {
 		name := strings.TrimRight(word, closedSuffixes+reservedSuffixes+otherSuffixes)
-		isClosed := slices.Contains(closedStates, name) || strings.ContainsAny(word, closedSuffixes)
-		isReserved := slices.Contains(reservedStates, name) || strings.ContainsAny(word, reservedSuffixes)
-		if isClosed || (isReserved && !inReservation) {
-			return false
+		switch {
+		case slices.Contains(closedStates, name) || strings.ContainsAny(word, closedSuffixes):
+			accepts = false
+		case slices.Contains(reservedStates, name) || strings.ContainsAny(word, reservedSuffixes):
+			accepts = accepts && inReservation
+		case !slices.Contains(openStates, name):
+			unknown = word
 		}
 	}
-	return true
+	return accepts, unknown
 }
 
 // applyStates makes the nodes unavailable whose states accept no jobs.
 func (s *slurmConfig) applyStates(c *Cluster, inReservation bool) {
+	warned := false
 	for _, n := range c.Nodes {
-		for _, state := range s.states[n.Name] {
-			if !acceptsJobs(state, inReservation) {
+		for _, state := range slices.Concat(s.states[n.Name], s.states[allNodes]) {
+			accepts, unknown := acceptsJobs(state, inReservation)
+			if !accepts {
 				n.Unavailable = "state " + state
+			} else if unknown != "" && !warned {
+				warned = true
+				c.warnf("nodes in an unknown state count as available, such as %s in %q", n.Name, unknown)
 			}
 		}
 	}
 }
 
+// usedShares matches the parts of GPUs in GresUsed, which does not tell on how many GPUs they are.
+var usedShares = regexp.MustCompile(`(^|,)(shard|mps)(:[^:,]*)?:[1-9]\d*(,|$)`)
+
 // usedResources returns what the jobs on a node have allocated, according to a NodeName statement from scontrol.
-// knowsGPUs is false if the node has jobs, and the statement cannot tell whether they use GPUs.
-func usedResources(r record) (used Resources, knowsGPUs bool, err error) {
+// cpus is the number that the node has. knowsGPUs is false if the node has jobs, and the statement cannot tell whether they use GPUs.
+func usedResources(r record, cpus float64) (used Resources, knowsGPUs bool, err error) {
 	if used, err = parseTRES(r["alloctres"]); err != nil {
 		return nil, false, err
+	}
+
+	if used[CPU] == 0 && strings.HasPrefix(strings.ToUpper(r["state"]), "ALLOC") { // older releases lack AllocTRES
+		used[CPU] = cpus
 	}
 
 	// AllocTRES has GPUs only if the site lists them in AccountingStorageTRES, and CfgTRES then has them too.
@@ -64,7 +88,8 @@ func usedResources(r record) (used Resources, knowsGPUs bool, err error) {
 	}
 
 	tracksGPUs := used[GPU] > 0 || strings.Contains(r["cfgtres"], "gres/gpu")
-	return used, hasGRES || tracksGPUs || used[CPU] == 0, nil
+	sharesGPUs := usedShares.MatchString(parenthesized.ReplaceAllString(gres, ""))
+	return used, (hasGRES || tracksGPUs || used[CPU] == 0) && !sharesGPUs, nil
 }
 
 // parseTRES returns the CPUs, memory and GPUs in a list of trackable resources, such as

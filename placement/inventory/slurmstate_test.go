@@ -39,10 +39,30 @@ func TestGPUsInUse(t *testing.T) {
 		{"CfgTRES=cpu=8,gres/gpu=8 AllocTRES=cpu=4", 0, false},
 		{"CfgTRES=cpu=8 AllocTRES=", 0, false},
 		{"CfgTRES=cpu=8 AllocTRES=cpu=4", 0, true},
+		{"State=ALLOCATED", 0, true},
+		{"GresUsed=gpu:h100:0(IDX:N/A),shard:h100:64(8/8,8/8) AllocTRES=cpu=4", 0, true},
+		{"GresUsed=gpu:h100:1(IDX:0),shard:h100:0(0/8,0/8) AllocTRES=cpu=4", 1, false},
 	} {
 		c, err := Parse(Options{}, File{Text: []byte("NodeName=n CPUTot=8 Gres=gpu:h100:8 " + test.fields)})
 		require.NoError(t, err)
 		assert.Equal(t, test.used, c.Nodes[0].Used[GPU], test.fields)
 		assert.Equal(t, test.warns, len(c.Warnings) > 0, test.fields)
 	}
+}
+
+func TestStatesInOtherForms(t *testing.T) {
+	for text, available := range map[string]bool{
+		"NodeName=n\n   CPUTot=4\n   State=DOWN+DRAIN\n   Reason=health check: state=bad": false,
+		"NodeName=n\n   CPUTot=4\n   State=IDLE\n   Comment=was State=DOWN last week":     true,
+		"NodeName=n\nDownNodes=all":   false,
+		"NodeName=n State=DOWN,DRAIN": false,
+	} {
+		c, err := Parse(Options{}, File{Text: []byte(text)})
+		require.NoError(t, err)
+		assert.Equal(t, available, c.Nodes[0].Unavailable == "", text)
+	}
+
+	c, err := Parse(Options{}, File{Text: []byte("NodeName=n State=DRAINNED")})
+	require.NoError(t, err)
+	assert.Equal(t, []string{`nodes in an unknown state count as available, such as n in "DRAINNED"`}, c.Warnings)
 }

@@ -287,6 +287,9 @@ func (s *slurmConfig) applyTopology(c *Cluster, name string) error {
 		c.warnf("nodes on several leaf switches or blocks, such as %s, count for only one of them", l.repeated[0])
 	}
 
+	if len(l.nodes) > maxNodes {
+		return errTooManyNodes
+	}
 	if len(c.Nodes) == 0 {
 		for _, name := range l.nodes {
 			c.Nodes = append(c.Nodes, &Node{Name: name})

@@ -147,8 +147,8 @@ func (cfg *Config) applyOptions(options url.Values) error {
 	return err
 }
 
-// readSecret returns the contents of a file with a password, a key or certificates. It has the limit of the library,
-// whose reader is internal to another module.
+// readSecret returns the contents of a file with a password, a key or certificates. It repeats input.Secret,
+// because users can combine this module with another version of the library, whose internal packages may differ.
 func readSecret(path string) ([]byte, error) {
 	const maxBytes = 4 << 20
 	f, err := os.Open(path)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,7 +50,7 @@ type level struct {
 // nodeGroup describes Count identical nodes. If Count exceeds 1, an index is appended to Name.
 type nodeGroup struct {
 	Name     string      `yaml:"name"`
-	Count    *int        `yaml:"count"` // nil means 1
+	Count    *float64    `yaml:"count"` // nil means 1; package yaml would round an int
 	Location string      `yaml:"location"`
 	GPUs     int         `yaml:"gpus"`
 	Type     string      `yaml:"type"`
@@ -190,19 +191,27 @@ func (f *file) topologyLevels() ([]placement.Level, error) {
 func (f *file) expandNodes() ([]sim.Node, error) {
 	var nodes []sim.Node
 	for _, group := range f.Nodes {
+		const maxNameBytes = 253 // as in DNS
+		if len(group.Name) > maxNameBytes {
+			return nil, fmt.Errorf("describe: the name of node %.40q has more than %d bytes", group.Name, maxNameBytes)
+		}
+
 		count := group.count()
-		if count < 0 || count > sim.MaxNodes-len(nodes) {
-			return nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes",
+		if count != math.Trunc(count) {
+			return nil, fmt.Errorf("describe: node %q: count is %v, want a whole number", group.Name, count)
+		}
+		if count < 0 || count > float64(sim.MaxNodes-len(nodes)) {
+			return nil, fmt.Errorf("describe: node %q: count %.0f is negative or gives the cluster more than %d nodes",
 				group.Name, count, sim.MaxNodes)
 		}
-		for i := range count {
+		for i := range int(count) {
 			nodes = append(nodes, group.node(i))
 		}
 	}
 	return nodes, nil
 }
 
-func (g *nodeGroup) count() int {
+func (g *nodeGroup) count() float64 {
 	if g.Count == nil {
 		return 1
 	}

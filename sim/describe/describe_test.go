@@ -61,6 +61,7 @@ func TestParseErrors(t *testing.T) {
 		{"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]", "links must be a 2x2 matrix"},
 		{"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]", "duplicate node a"},
 		{"nodes: []", "no nodes"},
+		{"nodes: [{name: a, count: 2.7, gpus: 2}]", "want a whole number"},
 		{"nodes: [{name: a, count: 0, gpus: 2}]", "no nodes"},
 		{"nodes: [{name: a, gpus: 2}]\n---\nnodes: [{name: b, gpus: 2}]", "after its first document"},
 		{"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]", "level"},

@@ -63,6 +63,10 @@ func Formats() []string {
 
 // findFormat returns the named format or, if name is empty, that of a file that starts with head.
 func findFormat(head, name string) (*format, error) {
+	if strings.Contains(firstLine(head), "\r") {
+		return nil, errors.New("line 1: the lines end in carriage returns; save the file with the line ends of Unix or Windows")
+	}
+
 	for _, f := range formats {
 		detected := name == "" && f.matches(head)
 		if name == f.name || detected {
@@ -82,8 +86,13 @@ func findFormat(head, name string) (*format, error) {
 		return nil, errors.New("line 1: Alibaba's job table lists no resources; use pai_task_table.csv from the same directory")
 	case sacctRow.MatchString(line):
 		return nil, errors.New("line 1: the output of sacct --noheader does not name its columns; " + sacctAdvice)
-	case matchesWithCommas(line):
-		return nil, errors.New("line 1: the separator is a semicolon or a tab; save the file with commas")
+	case strings.ContainsAny(line, ";\t") && matchesWithCommas(line):
+		// Such files also tend to have other decimal marks, so 3.600 could be an hour.
+		return nil, errors.New("line 1: the separator is a semicolon or a tab; save the file with commas, and with decimal points")
+	case strings.HasPrefix(head, "sep="):
+		return nil, errors.New("line 1: it names the separator for Excel; remove it, and save the file with commas")
+	case hasCommentedHeader(head):
+		return nil, errors.New("the header starts with #, which makes it a comment; remove that character")
 	case strings.Contains(line, "Submit") && strings.Contains(line, "TRES"):
 		return nil, errors.New("line 1: column JobID is missing; " + sacctAdvice)
 	}
@@ -97,12 +106,21 @@ func matchesWithCommas(line string) bool {
 	return slices.ContainsFunc(formats, func(f *format) bool { return f.signature == nil && f.matches(line) })
 }
 
+// startsWithComment reports whether the first line of head that is not empty is a comment.
+func startsWithComment(head string) bool {
+	return strings.HasPrefix(strings.TrimSpace(head), defaultComment)
+}
+
+func hasCommentedHeader(head string) bool {
+	return startsWithComment(head) && ringo.matches(strings.TrimLeft(head, defaultComment+" \r\n"))
+}
+
 // cutLine returns the first line of head that carries data, and the text after it.
 func cutLine(head string) (line, rest string) {
 	for head != "" {
 		line, head, _ = strings.Cut(head, "\n")
 		if !isBlank(line) && !strings.HasPrefix(strings.TrimSpace(line), defaultComment) {
-			return strings.TrimSuffix(line, "\r"), head
+			return strings.TrimRight(line, "\r"), head
 		}
 	}
 	return "", ""
@@ -117,6 +135,11 @@ func firstLine(head string) string {
 func (f *format) matches(head string) bool {
 	if f.signature != nil {
 		return f.signature.MatchString(head)
+	}
+
+	// The comment may be a header, without which the rows would look like those of a format that has none.
+	if f.columns != nil && startsWithComment(head) {
+		return false
 	}
 
 	line := firstLine(head)
@@ -269,8 +292,9 @@ func (l *layout) noteValues(values []string) {
 // unread returns the columns whose values were never read, except for an index of pandas and those that the prefix
 // x_ marks.
 func (l *layout) unread() (names []string) {
+	isIndex := true // as long as all columns so far are unnamed
 	for i, name := range l.names {
-		isIndex := isUnnamed(name) && (i == 0 || name != "")
+		isIndex = isIndex && isUnnamed(name)
 		if l.filled[i] && !l.read[i] && !strings.HasPrefix(name, "x_") && !isIndex {
 			names = append(names, cmp.Or(name, fmt.Sprint("column ", i+1)))
 		}
@@ -299,24 +323,11 @@ func (l *layout) visitRow(text string, line int, visit func(*record)) error {
 
 // splitCSV returns the fields of a line of CSV without surrounding spaces. Quotes that violate the
 // format are taken literally.
-func splitCSV(line string) []string { return splitQuoted(line, ',') }
-
-// spreadsheetSplitter is a splitter for CSV with the separator of its header. Spreadsheets write semicolons where the
-// comma is the decimal mark, and copy cells with tabs.
-func spreadsheetSplitter(header string) func(string) []string {
-	separator := ','
-	if i := strings.IndexAny(header, ",;\t"); i >= 0 {
-		separator = rune(header[i])
-	}
-	return func(line string) []string { return splitQuoted(line, separator) }
-}
-
-func splitQuoted(line string, separator rune) []string {
-	fields := strings.Split(line, string(separator))
+func splitCSV(line string) []string {
+	fields := strings.Split(line, ",")
 	if strings.Contains(line, `"`) {
-		r := csv.NewReader(strings.NewReader(line))
-		r.Comma = separator
-		if unquoted, err := r.Read(); err == nil {
+		unquoted, err := csv.NewReader(strings.NewReader(line)).Read()
+		if err == nil {
 			fields = unquoted
 		}
 	}

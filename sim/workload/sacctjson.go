@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/ringo-ccl/ringo/internal/input/text"
 )
 
 // sacctJSON is the output of sacct with --json or --yaml, from Slurm 21.08 on. See the response of
@@ -165,13 +167,17 @@ func forEachJSONJob(text []byte, visit func(entry []byte, line int) error) error
 }
 
 // forEachYAMLJob is like forEachJSONJob for YAML documents. It converts the entries to JSON.
-func forEachYAMLJob(text []byte, visit func(entry []byte, line int) error) error {
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
+func forEachYAMLJob(content []byte, visit func(entry []byte, line int) error) error {
+	decoder := yaml.NewDecoder(bytes.NewReader(content))
 	for {
-		var doc struct{ Jobs []yaml.Node }
-		err := decoder.Decode(&doc)
+		root, err := text.NextDocument(decoder)
 		if errors.Is(err, io.EOF) {
 			return nil
+		}
+
+		var doc struct{ Jobs []yaml.Node }
+		if err == nil {
+			err = root.Decode(&doc)
 		}
 		if err != nil {
 			return fmt.Errorf("invalid output of sacct --yaml: %w", err)

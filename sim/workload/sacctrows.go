@@ -88,7 +88,7 @@ func readSacct(content []byte, t *Trace) error {
 
 func (s *sacctReader) readLine(text string, line int) error {
 	switch {
-	case strings.TrimSpace(text) == "":
+	case strings.TrimSpace(text) == "" || (s.table == nil && startsWithComment(text)):
 		return nil
 	case s.table == nil || s.isNextHeader(text):
 		return s.startTable(text)

@@ -23,11 +23,10 @@ var ringo = format{
 	},
 	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
-		names := spreadsheetSplitter(line)(line)
+		names := splitCSV(line)
 		return slices.Contains(names, "submit_s") || slices.Contains(names, "duration_s")
 	},
-	splitter: spreadsheetSplitter,
-	job:      ringoJob,
+	job: ringoJob,
 }
 
 // ringoVersion is the version of the format ringo.
@@ -45,8 +44,7 @@ func checkRingoVersion(r *record) {
 // that are unknown, so this has to precede the check of the header. It leaves all other faults to that check.
 func checkFirstRingoVersion(head string) error {
 	header, rows := cutLine(head)
-	split := spreadsheetSplitter(header)
-	err := newLayout(split(header), split).visitRow(firstLine(rows), 0, checkRingoVersion)
+	err := newLayout(splitCSV(header), splitCSV).visitRow(firstLine(rows), 0, checkRingoVersion)
 	if errors.Is(err, fileversion.ErrNewer) {
 		return err
 	}

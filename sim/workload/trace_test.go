@@ -216,6 +216,10 @@ func TestMalformed(t *testing.T) {
 		{sacctHeader + "1|u|0|1|9|long|", "line 2: Timelimit"},
 		{sacctHeader + "1|u|0|1|9||gres/gpu=x", "line 2: AllocTRES"},
 		{"job_id;gpu_milli;num_gpu\n", "the separator is a semicolon"},
+		{"job_id;submit_s;duration_s;gpus\n1;0;3.600;8", "the separator is a semicolon"},
+		{"job_id\tsubmit_s\tduration_s\tgpus\n1\t0\t9\t8", "or a tab"},
+		{"# job_id,model,submit_s,duration_s,gpus\n1,res50,0,600,8", "the header starts with #"},
+		{ringoHeader + "\r1,0,10,1\r", "carriage returns"},
 		{"JobID|State\n", "line 1: column Submit is missing"},
 		{"JobID    JobName\n-------- -------\n", "column Submit is missing"},
 		{"JobID Submit Start End AllocTRES\n----- ------ ----- --- ---------\n1     0      0     9   cpu=8,gr+", "AllocTRES is truncated"},
@@ -304,8 +308,6 @@ func TestSpreadsheetsAndPandas(t *testing.T) {
 		"," + ringoHeader + "\n0,1,0,10,1\n1,2,5,20,4\n",
 		"Unnamed: 0," + ringoHeader + "\n0,1,0.0,10.0,1.0\n1,2,5.0,20.0,4.0\n",
 		ringoHeader + ",,\n1,0,10,1,,\n,,,,,\n2,5,20,4,,\n",
-		"job_id;submit_s;duration_s;gpus\n\"1\";0;10;1\n;;;\n2;5;20;4\n",
-		"job_id\tsubmit_s\tduration_s\tgpus\n1\t0\t10\t1\n2\t5\t20\t4\n",
 		"# my jobs\n" + ringoHeader + "\n1,0,10,1\n#3,0,10,1\n2,5,20,4\n",
 	} {
 		trace, err := Read(strings.NewReader(text), "")

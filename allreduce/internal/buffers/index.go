@@ -68,8 +68,7 @@ func (x *index) find(buf mem.Memory) *Registration {
 	return nil
 }
 
-// near returns all Registrations that contain buf, and a few that do not. Those of a size that was registered earlier
-// come first.
+// near returns all Registrations that contain buf, and a few that do not.
 func (x *index) near(buf mem.Memory) iter.Seq[*Registration] {
 	return func(yield func(*Registration) bool) {
 		for _, shift := range x.shifts {

@@ -34,7 +34,8 @@ import (
 //
 // If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
 // that error together with the location from the remaining sources. It also returns an error together with the
-// location if RINGO_PLACE is a single name, which users often mean as a zone. [CheckPlace] must have accepted it.
+// location if RINGO_PLACE is a single name, which users often mean as a zone. [CheckPlace] must have accepted
+// the variable.
 func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (string, error) {
 	node := getenv("RINGO_NODE")
 	if node == "" {
@@ -51,9 +52,9 @@ func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) 
 // levelAndName matches an element of RINGO_PLACE. The name may be empty, as that of a missing label is in Kubernetes.
 var levelAndName = regexp.MustCompile(`^([\w.-]+)=[^=,]*$`)
 
-// CheckPlace returns an error if a value of RINGO_PLACE names levels, but not as LEVEL=NAME/LEVEL=NAME.
+// CheckPlace returns an error if a value of RINGO_PLACE names levels or has commas, but is not written as LEVEL=NAME/LEVEL=NAME.
 func CheckPlace(place string) error {
-	if !strings.Contains(place, "=") {
+	if !strings.ContainsAny(place, "=,") {
 		return nil
 	}
 

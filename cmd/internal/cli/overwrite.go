@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/ringo-ccl/ringo/internal/control/env"
 )
 
 // This file keeps a command from overwriting one of its inputs, and from writing two outputs to one file.
@@ -29,7 +31,7 @@ func (f *Flags) AddOutput(shorthand, name, usage string, path *string, complete 
 // CheckCommandLine calls CheckOutputs with the files that the arguments and Ringo's variables name.
 // [Configure] makes it the PersistentPreRunE of all commands that have none of their own.
 func CheckCommandLine(c *cobra.Command, args []string) error {
-	inputs := []string{os.Getenv("RINGO_PROFILE"), os.Getenv("RINGO_TOKEN_FILE")}
+	inputs := []string{env.Get("RINGO_PROFILE"), env.Get("RINGO_TOKEN_FILE")}
 	for _, arg := range args {
 		inputs = append(inputs, FilesIn(arg, c.Annotations[InputSuffix])...)
 	}

@@ -72,7 +72,7 @@ func readEnviron(pid int) (map[string]string, error) {
 	variables := map[string]string{}
 	for v := range strings.SplitSeq(string(environ), "\x00") {
 		name, value, _ := strings.Cut(v, "=")
-		variables[name] = value
+		variables[name] = strings.TrimSpace(value) // as env.Get has done in that process
 	}
 	return variables, nil
 }

@@ -4,6 +4,7 @@ package text
 import (
 	"bytes"
 	"io"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/text/encoding/unicode"
@@ -33,6 +34,10 @@ func Read(r io.Reader, kind input.Kind) ([]byte, error) {
 // Decode returns data in UTF-8 without a byte order mark. The mark may announce UTF-16, which Windows PowerShell
 // writes when it redirects output.
 func Decode(data []byte) ([]byte, error) {
+	if utf8.Valid(data) { // saves the copy, which would double the memory for a large file
+		return input.TrimMark(data), nil
+	}
+
 	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
 	return text, err
 }

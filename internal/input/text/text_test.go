@@ -1,10 +1,12 @@
 package text
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/ringo-ccl/ringo/internal/input"
 )
@@ -32,4 +34,16 @@ func TestDecodeYAML(t *testing.T) {
 
 	assert.ErrorContains(t, DecodeYAML([]byte("b: 1"), &v), "field b")
 	assert.ErrorIs(t, DecodeYAML([]byte("a: 1\n---\n---\na: 2"), &v), input.ErrFurtherDocument)
+}
+
+func TestAliases(t *testing.T) {
+	next := func(text string) error {
+		_, err := NextDocument(yaml.NewDecoder(strings.NewReader(text)))
+		return err
+	}
+	long := "a: &a " + strings.Repeat("x", 1<<20) + "\n"
+
+	assert.NoError(t, next(long+"b: [*a, *a]"))
+	assert.ErrorIs(t, next(long+"b: ["+strings.Repeat("*a,", 40)+"]"), input.ErrTooLarge)
+	assert.ErrorIs(t, next(long+"b: &b ["+strings.Repeat("*a,", 8)+"]\nc: ["+strings.Repeat("*b,", 8)+"]"), input.ErrTooLarge)
 }

@@ -1,6 +1,7 @@
 package goodput
 
 import (
+	"bytes"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -8,6 +9,9 @@ import (
 	"math"
 	"slices"
 	"strconv"
+
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 )
 
 // application holds the measurements of one model. Batch sizes are in samples: "batch" is the
@@ -143,7 +147,11 @@ func readCSV(files fs.FS, name string, columns ...string) ([]csvRow, error) {
 	}
 	defer f.Close()
 
-	records, err := csv.NewReader(f).ReadAll()
+	content, err := text.Read(f, input.Description)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	records, err := csv.NewReader(bytes.NewReader(content)).ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}

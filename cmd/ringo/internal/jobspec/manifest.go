@@ -21,6 +21,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
@@ -88,8 +89,7 @@ func ParseManifest(text []byte) (*Manifest, error) {
 func (m *Manifest) readDocuments() error {
 	decoder := yaml.NewDecoder(bytes.NewReader(m.source))
 	for {
-		var doc yaml.Node
-		err := decoder.Decode(&doc)
+		doc, err := text.NextDocument(decoder)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -107,7 +107,7 @@ func (m *Manifest) readDocuments() error {
 
 		// A document that is entirely in flow style, such as JSON, would be encoded as one line.
 		toBlockStyle := doc.Content[0].Style == yaml.FlowStyle
-		expanded := expand(&doc, toBlockStyle)
+		expanded := expand(doc, toBlockStyle)
 		m.documents = append(m.documents, expanded)
 		m.collect(Object{node: expanded.Content[0], err: &m.err})
 	}

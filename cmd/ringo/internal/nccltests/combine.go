@@ -17,8 +17,9 @@ import (
 // A result is what one run has measured for one type.
 type result struct {
 	Log
-	shape shape
-	err   error // why the run cannot be compared
+	shape         shape
+	hasOtherTypes bool
+	err           error // why the run cannot be compared
 }
 
 // A shape is what the columns of a row tell about its test.
@@ -33,11 +34,13 @@ func resultOf(r *run, named bench.Operation) result {
 	if slices.ContainsFunc(r.rows, func(x row) bool { return x.typ == reduce.Float32 }) {
 		typ = reduce.Float32
 	}
+	all := len(r.rows)
 	rows := slices.DeleteFunc(r.rows, func(x row) bool { return x.typ != typ })
 	largest := slices.MaxFunc(rows, func(a, b row) int { return cmp.Compare(a.Bytes, b.Bytes) })
 
 	res := result{Log: r.log, shape: largest.shape}
 	res.Type = typ.String()
+	res.hasOtherTypes = len(rows) < all
 	res.Hosts = len(r.hosts)
 	for _, x := range rows {
 		res.Points = append(res.Points, x.Point)
@@ -59,14 +62,30 @@ func (r row) guessOperation(named bench.Operation, ranks int) (bench.Operation, 
 	const significant = 0.1 // GB/s; the bandwidths have two decimals
 	isSendRecv := ranks > 2 && r.algBW >= significant && r.algBW == r.BusBW
 	fitsAllReduce := r.shape == shape{sums: true, isOneBlock: true} && !isSendRecv
-	fitsReduce := r.shape.sums && r.shape.hasRoot
 
 	switch {
 	case named == "" && fitsAllReduce:
 		return bench.AllReduce, nil
 	case named == "":
 		return "", errors.New("the log does not say which test it is; name the file after the program, as in all_gather_perf.log")
-	case (named == bench.AllReduce && !fitsAllReduce) || (named == "reduce" && !fitsReduce) || (named == "allgather" && fitsAllReduce):
+	}
+
+	var fits bool
+	switch named {
+	case bench.AllReduce:
+		fits = fitsAllReduce
+	case "reduce":
+		fits = r.shape.sums && r.shape.hasRoot
+	case "reducescatter":
+		fits = r.shape.sums && !r.shape.hasRoot && (!fitsAllReduce || ranks == 1)
+	case "allgather", "alltoall":
+		fits = !r.shape.sums && !r.shape.hasRoot
+	case "broadcast", "gather", "scatter":
+		fits = !r.shape.sums
+	default:
+		fits = true
+	}
+	if !fits {
 		return "", fmt.Errorf("the file's name says %s, but its columns are those of another test; name the file after the program", named)
 	}
 	return named, nil
@@ -88,6 +107,12 @@ func combine(runs []*run, named bench.Operation) (*Log, error) {
 	}
 
 	chosen := results[first]
+	inFloat32 := chosen
+	inFloat32.Type = reduce.Float32.String()
+	if i := slices.IndexFunc(results, func(r result) bool { return r.continues(inFloat32) }); i >= 0 {
+		chosen = results[i]
+	}
+
 	log := chosen.Log
 	log.Points = nil
 	for _, r := range results {
@@ -97,6 +122,9 @@ func combine(runs []*run, named bench.Operation) (*Log, error) {
 		}
 		log.Points = append(log.Points, r.Points...)
 		log.Failed = log.Failed || r.Failed
+		if r.hasOtherTypes {
+			log.omit(otherRows)
+		}
 	}
 
 	measured := len(log.Points)
@@ -121,6 +149,8 @@ func (r result) describe() string {
 	}
 	return text
 }
+
+const otherRows = "rows with other types or operators"
 
 // omit adds to l.Omitted, whose length it limits.
 func (l *Log) omit(what string) {

@@ -10,27 +10,30 @@ import (
 )
 
 var (
-	// testName matches the tests in a text without separators. The leftmost match of "allreduce" hides its "reduce", and
-	// of the alternatives at one place, the longer one comes first.
-	testName = regexp.MustCompile(
-		`allreduce|allgather|reducescatter|alltoallv|alltoall|broadcast|reduce|gather|scatter|sendrecv|hypercube`)
-	separators  = regexp.MustCompile(`[^a-z0-9]+`)
-	programName = regexp.MustCompile(`\w+_perf`)
+	// testName matches the name of a test as a whole word, in a text whose separators are spaces. The groups are the
+	// test and the suffix of a program. Of two names at one place, the longer comes first.
+	testName = regexp.MustCompile(`\b(?:nccl)?(all ?reduce|all ?gather|reduce ?scatter|all ?to ?allv?|broadcast|reduce|gather|scatter|` +
+		`send ?recv|hypercube)( ?perf)?\b`)
+	separators = regexp.MustCompile(`[^a-z]+`)
 )
 
 // OperationOf returns the test in the name of a program or a log, such as all_reduce_perf or AllReduce-8.out. It
-// ignores case and separators. The result is "" if the name has no test or several.
+// ignores case and separators, and prefers the name of a program. The result is "" if there is no test, or several.
 func OperationOf(name string) bench.Operation {
-	// Without this, the separator after alltoall in "alltoall_v100.log" would make it alltoallv.
-	name = strings.ToLower(name)
-	hasV := strings.Contains(name, "allv")
+	var tests, programs []string
+	for _, m := range testName.FindAllStringSubmatch(separators.ReplaceAllString(strings.ToLower(name), " "), -1) {
+		test := strings.ReplaceAll(m[1], " ", "")
+		tests = append(tests, test)
+		if m[2] != "" {
+			programs = append(programs, test)
+		}
+	}
 
-	tests := testName.FindAllString(separators.ReplaceAllString(name, ""), -1)
+	if len(programs) > 0 {
+		tests = programs
+	}
 	if len(slices.Compact(tests)) != 1 {
 		return ""
-	}
-	if !hasV {
-		return bench.Operation(strings.Replace(tests[0], "alltoallv", "alltoall", 1))
 	}
 	return bench.Operation(tests[0])
 }

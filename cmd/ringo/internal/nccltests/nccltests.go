@@ -43,6 +43,7 @@ type Point struct {
 }
 
 var (
+	programName = regexp.MustCompile(`\w+_perf`)
 	// announcement matches the banner of newer releases or a command line, but not the output of a build.
 	announcement = regexp.MustCompile(`Collective test starting: |_perf\w* +(-[bgen] ?\d|--(minbytes|ngpus))`)
 	// rankLabel matches the prefixes of srun --label, mpirun --tag-output and mpiexec -prepend-rank.
@@ -86,7 +87,12 @@ func Parse(in io.Reader, name string) (*Log, error) {
 	if len(p.runs) == 0 {
 		return nil, cmp.Or(last.check(), errNoResults)
 	}
-	return combine(p.runs, OperationOf(name))
+
+	log, err := combine(p.runs, OperationOf(name))
+	if err == nil && p.skippedRows {
+		log.omit(otherRows)
+	}
+	return log, err
 }
 
 var errNoResults = errors.New("found no results; want the text output of nccl-tests with its headings, for sums of a type such as float")
@@ -95,6 +101,8 @@ type parser struct {
 	*run           // the current one
 	runs    []*run // the earlier ones that have rows
 	partial string // the start of a row that a debug message has interrupted
+
+	skippedRows bool // because Ringo compares only sums, and only of its own types
 }
 
 // A run is the output of one start of a program.
@@ -149,7 +157,7 @@ func (p *parser) readLine(line string) {
 	line = strings.TrimSpace(line)
 	if announcement.MatchString(line) {
 		p.endRun()
-		p.log.Operation = cmp.Or(OperationOf(programName.FindString(line)), p.log.Operation)
+		p.log.Operation = cmp.Or(OperationOf(strings.Join(programName.FindAllString(line, -1), " ")), p.log.Operation)
 	}
 	switch {
 	case strings.Contains(line, "Out of bounds values"):
@@ -220,7 +228,11 @@ func (p *parser) readRow(cells []string) {
 	typ, known := types[p.cell(cells, "type")]
 	size, err := strconv.Atoi(p.cell(cells, "size", "bytes"))
 	op := p.cell(cells, "redop", "op")
-	if !known || err != nil || size <= 0 || !slices.Contains([]string{"sum", "none", ""}, op) {
+	if err != nil || size <= 0 {
+		return
+	}
+	if !known || !slices.Contains([]string{"sum", "none", ""}, op) {
+		p.skippedRows = p.skippedRows || len(cells) >= len(p.headings)
 		return
 	}
 

@@ -113,15 +113,19 @@ func FuzzParse(f *testing.F) {
 
 func TestOperationOf(t *testing.T) {
 	for name, want := range map[string]bench.Operation{
-		"allreduce_perf.log":      "allreduce",
-		"nccl-AllReduce-8.out":    "allreduce",
-		"all_gather_2gpus.out":    "allgather",
-		"Reduce Scatter.txt":      "reducescatter",
-		"reduce_perf":             "reduce",
-		"all-to-all_v100.log":     "alltoall",
-		"alltoallv_perf":          "alltoallv",
-		"allreduce_allgather.txt": "",
-		"slurm-123.out":           "",
+		"allreduce_perf.log":               "allreduce",
+		"nccl-AllReduce-8.out":             "allreduce",
+		"all_gather_2gpus.out":             "allgather",
+		"Reduce Scatter.txt":               "reducescatter",
+		"reduce_perf":                      "reduce",
+		"all-to-all_v100.log":              "alltoall",
+		"alltoallv_perf":                   "alltoallv",
+		"allreduce_allgather.txt":          "",
+		"reduced-clocks.log":               "",
+		"small_reduce.log":                 "reduce",
+		"all_gather_perf-vs-allreduce.log": "allgather",
+		"ncclAllReduce8.log":               "allreduce",
+		"slurm-123.out":                    "",
 	} {
 		assert.Equal(t, want, OperationOf(name), name)
 	}
@@ -157,8 +161,16 @@ func TestSeveralRuns(t *testing.T) {
 		assert.Equal(t, &Log{Operation: bench.AllReduce, Type: "float32", Ranks: 4, Hosts: 2, Points: points, Omitted: test.omitted}, log)
 	}
 
-	_, err := Parse(strings.NewReader(clean), "reduced-precision.log")
-	assert.ErrorContains(t, err, "the file's name says reduce")
+	for _, name := range []string{"reduce.log", "broadcast-x.log", "reduce_scatter_perf.log", "all_gather.log"} {
+		_, err := Parse(strings.NewReader(clean), name)
+		assert.ErrorContains(t, err, "its columns are those of another test", name)
+	}
+
+	types := strings.ReplaceAll(clean, "float", "int32") + clean + strings.ReplaceAll(clean, "sum", "max")
+	log, err := Parse(strings.NewReader(types), "")
+	require.NoError(t, err)
+	assert.Equal(t, "float32", log.Type)
+	assert.Equal(t, []string{"allreduce of int32 with 4 ranks on 2 hosts", otherRows}, log.Omitted)
 }
 
 func TestSavedDifferently(t *testing.T) {

@@ -491,6 +491,7 @@ func (r *request) patchVolcanoJob(m *jobspec.Manifest, topology fields) {
 		r.conflict = errors.New("the manifest already sets networkTopology; remove it to use the hint")
 	}
 	spec.At("networkTopology").Set(topology)
+	r.set(spec, "schedulerName", "volcano")
 
 	if available, err := strconv.Atoi(spec.Text("minAvailable")); err == nil && available < m.Pods() {
 		r.unsupported("Starting all %d pods together, because the manifest sets minAvailable to %d.", m.Pods(), available)
