@@ -8,7 +8,8 @@ import (
 )
 
 // ErrFurtherDocument is the error for a description that goes on after its first document.
-var ErrFurtherDocument = errors.New("the file goes on after its first document; check its brackets, or put each description in its own file")
+var ErrFurtherDocument = errors.New("the file goes on after its first document; " +
+	"check its brackets, or put each description in its own file")
 
 // DecodeJSON stores a description that a user has written in v. It rejects unknown keys and further documents, so
 // that nothing is dropped in silence.

@@ -121,7 +121,9 @@ func TestCheckPlace(t *testing.T) {
 	for _, place := range []string{"", "n3", "b1/r7/n3", "zone=a/rack=r7", "zone=/node=n3", "zone=a/"} {
 		assert.NoError(t, CheckPlace(place), place)
 	}
-	for _, place := range []string{"a,r7", "zone=a,rack=r7", "zone=a rack=r7", "zone=a;rack=r7", "zone=a/r7", "=a", "zone=a//rack=r", "zone=a/zone=b"} {
+	for _, place := range []string{
+		"a,r7", "zone=a,rack=r7", "zone=a rack=r7", "zone=a;rack=r7", "zone=a/r7", "=a", "zone=a//rack=r", "zone=a/zone=b",
+	} {
 		assert.ErrorContains(t, CheckPlace(place), "RINGO_PLACE="+strconv.Quote(place))
 	}
 }
