@@ -135,7 +135,7 @@ func TestHintUsageErrors(t *testing.T) {
 		"":                                 "--job is required",
 		"--job none --topology none":       "--job: open none: no such file",
 		"--job JOB --topology none":        "--topology: open none",
-		"--job JOB --topology JOB":         "topology has 0 levels",
+		"--job JOB --topology JOB":         `parse topology: json: unknown field "name"`,
 		"--job TOPOLOGY --topology JOB":    "parse job",
 		"FILES --for nomad":                "unknown target",
 		"FILES --for kubernets":            "did you mean kubernetes?",

@@ -212,7 +212,7 @@ func (s *session) retry(ctx context.Context, call func(recovered func()) error) 
 	}
 	defer recovered()
 
-	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
+	for delay := minRetryDelay; ; delay = min(2*delay, s.longestRetryDelay()) {
 		err := call(recovered)
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -226,6 +226,20 @@ func (s *session) retry(ctx context.Context, call func(recovered func()) error) 
 		failing = true
 		sleep(ctx, s.sys, delay)
 	}
+}
+
+// longestRetryDelay returns the limit for the pauses in retry. The coordinator gives up on a new member after half the
+// peer timeout, so with a short timeout, a few long pauses would get a healthy process evicted.
+func (s *session) longestRetryDelay() time.Duration {
+	const attemptsPerTimeout = 20
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	limit := maxRetryDelay
+	for _, n := range s.nodes {
+		limit = min(limit, n.ttl/attemptsPerTimeout)
+	}
+	return max(limit, minRetryDelay)
 }
 
 // handleError reports whether a call that has failed with err should be repeated. It fails the session if
