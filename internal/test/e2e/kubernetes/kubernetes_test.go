@@ -353,10 +353,11 @@ var schemas = map[string]string{
 	"github.com/ray-project/kuberay/ray-operator@v1.8.0": "config/crd/bases/ray.io_ray*.yaml",
 	"sigs.k8s.io/jobset@v0.12.0":                         "config/components/crd/bases/*.yaml",
 	"sigs.k8s.io/lws@v0.10.0":                            "config/crd/bases/leaderworkerset*.yaml",
-	"volcano.sh/volcano@v1.14.1":                         "config/crd/volcano/bases/*_podgroups.yaml",
+	volcanoModule:                                        "config/crd/volcano/bases/*_podgroups.yaml",
 }
 
 const (
+	volcanoModule  = "volcano.sh/volcano@v1.14.1"
 	trainJobSchema = "manifests/base/crds/*_trainjobs.yaml"
 	// examples is a directory with a manifest of each kind.
 	examples = "cmd/ringo/internal/render/testdata/input/"
@@ -382,6 +383,7 @@ func testKinds(c cluster) {
 	for module, pattern := range schemas {
 		c.install(module, pattern)
 	}
+	c.install(volcanoModule, "config/crd/volcano/bases/batch.volcano.sh_jobs.yaml")
 	c.awaitDefinitions()
 
 	files, err := os.ReadDir("../../../../" + examples)
@@ -406,9 +408,14 @@ func (c cluster) checkKind(file string) {
 	// The copy of the nodes has no taints, which the examples do not tolerate.
 	nodes := strings.ReplaceAll(c.kubectl("", "get nodes -o json"), "NoSchedule", "PreferNoSchedule")
 	topology := " --topology " + c.file(nodes)
-	c.succeeds(requireRack, manifest, "--verify"+topology, "verified")
 
-	for _, target := range []string{"kueue", "volcano"} {
+	targets := []string{"volcano"}
+	if file != "volcanojob.yaml" { // no other scheduler takes that kind
+		c.succeeds(requireRack, manifest, "--verify"+topology, "verified")
+		targets = append(targets, "kueue")
+	}
+
+	for _, target := range targets {
 		patched, stderr, err := c.hint(preferRack, manifest, "--for "+target+topology)
 		if strings.Contains(stderr, "cannot be put in a PodGroup") {
 			continue
