@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
@@ -43,23 +43,10 @@ func Read(path string) (ResultSet, error) {
 
 // reportFiles returns the *.json files in the directory at path, or path itself if it is a file.
 func reportFiles(path string) ([]string, error) {
-	info, err := os.Stat(path)
-	if err != nil {
+	if _, err := os.Stat(path); err != nil {
 		return nil, err
 	}
-	if !info.IsDir() {
-		return []string{path}, nil
-	}
-
-	// The path may contain characters that a pattern would interpret.
-	entries, err := os.ReadDir(path)
-	var files []string
-	for _, e := range entries {
-		if filepath.Ext(e.Name()) == ".json" {
-			files = append(files, filepath.Join(path, e.Name()))
-		}
-	}
-	return files, err
+	return cli.FilesIn(path, ".json"), nil
 }
 
 // read appends the reports in file to s.
