@@ -38,6 +38,10 @@ func (j *Job) regrouping() bool { return j.history.sharded && j.history.changedI
 // It runs before the ranks convene, so that their greetings carry the change. A rank that has committed one more
 // transaction than the others thus makes them all regroup in the transaction after that one.
 func (j *Job) noteLosses(g *allreduce.Group) {
+	if j.Started() && !j.history.sharded { // a job that has started without parts never regroups
+		return
+	}
+
 	remains := map[string]bool{}
 	for _, m := range g.Members() {
 		remains[m.ID] = true
@@ -84,7 +88,9 @@ func (j *Job) describeChange() string {
 
 // settleRanks runs the transaction of Next until one has ended without a later change of the ranks.
 func (j *Job) settleRanks(ctx context.Context) error {
-	j.takeSamplers() // the ranks come from different places in the program
+	// The ranks have abandoned their steps at different points, so they may have used different samplers. Discard the
+	// record of those samplers, or Next would report a mismatch.
+	j.takeSamplers()
 
 	for {
 		if err := j.completeEntry(ctx); err != nil || !j.regrouping() {

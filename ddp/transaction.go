@@ -49,7 +49,7 @@ type status struct {
 // 0 means never.
 type history struct {
 	admissions      int64
-	changedIn       int64 // the latest transaction in which the job lost a rank with the state, or had to regroup
+	changedIn       int64 // the latest transaction in which the ranks with the state changed; see regroup.go
 	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see Job.FailAfterClose
 	leaveSeenIn     int64 // the latest Next in which a rank left
 	saveRequestedIn int64 // the latest Next that saw a request to save

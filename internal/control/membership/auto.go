@@ -201,7 +201,8 @@ func (t *tally) expectedBack() int {
 		// The record has no members anymore, but lists those that have closed the group.
 		return len(t.record.value.Closed)
 	case len(t.departed) > 0:
-		// The members that have left may call Join again. The missing ones have probably made them leave by crashing.
+		// The members that have left may call Join again. They have probably left because the missing members crashed,
+		// so the missing members are not expected back.
 		return len(t.departed)
 	default:
 		// Nobody has left, so all may be restarting, or may only have been cut off.

@@ -69,8 +69,10 @@ var types = map[string]reduce.Type{
 	"half": reduce.F16, "bfloat16": reduce.BF16, "float": reduce.Float32, "double": reduce.Float64,
 }
 
-// Parse reads one test in a log, from all of its runs. It keeps the sums of float32, or else of the first type. Older
-// releases do not print which test they are, so name, the name of the file, must say that unless it is all_reduce_perf.
+// Parse reads one test in a log, from all of its runs. It keeps the sums of float32, or else of the first type.
+//
+// name is the name of the log's file. Older releases of nccl-tests do not print the name of the test, so Parse takes it
+// from the file's name. It recognizes only all_reduce_perf by its columns.
 func Parse(in io.Reader, name string) (*Log, error) {
 	content, err := text.Read(in, input.Data)
 	if err != nil {
