@@ -1,93 +1,129 @@
 package buffers
 
 import (
+	"cmp"
 	"iter"
-	"math/bits"
-	"slices"
+	"math/rand/v2"
 
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// An index finds the Registrations that may contain a buffer, in a time that does not grow with their number unless
-// they overlap. The zero value is empty.
+// An index finds Registrations by their ranges in logarithmic time, however they overlap. The zero value is empty.
 //
-// A Registration of fewer than 2ⁿ bytes is filed under its start, rounded down to a multiple of 2ⁿ. One of 3,000 bytes
-// that contains the address 10,000 thus starts in the cell from 8,192 on, or in the cell before it. A cell has room for
-// only two Registrations that do not overlap, because each has at least half of its size.
+// It is an interval tree in the form of a treap: a search tree by range, and a heap by random priorities, which keep
+// it balanced. No two Registrations have the same range.
 type index struct {
-	cells  map[cell][]*Registration
-	counts [bits.UintSize + 1]int // of Registrations, by the shift of their cells
-	shifts []int                  // those whose counts are not 0
+	root *node
 }
 
-// A cell is the range of 2^shift addresses from number<<shift on.
-type cell struct {
-	shift  int
-	number uintptr
+type node struct {
+	registration *Registration
+	priority     uint32 // at least that of the children
+	left, right  *node
+	maxEnd       uintptr // of all ranges in this subtree
 }
 
-func cellOf(m mem.Memory) cell {
-	shift := bits.Len(uint(m.Len()))
-	return cell{shift: shift, number: m.Address() >> shift}
+func endOf(m mem.Memory) uintptr { return m.Address() + uintptr(m.Len()) }
+
+func compareRanges(a, b mem.Memory) int {
+	return cmp.Or(cmp.Compare(a.Address(), b.Address()), cmp.Compare(a.Len(), b.Len()))
 }
 
 func (x *index) add(r *Registration) {
-	if x.cells == nil {
-		x.cells = map[cell][]*Registration{}
-	}
-	c := cellOf(r.memory)
-	x.cells[c] = append(x.cells[c], r)
-
-	x.counts[c.shift]++
-	if x.counts[c.shift] == 1 {
-		x.shifts = append(x.shifts, c.shift)
-	}
+	added := &node{registration: r, priority: rand.Uint32(), maxEnd: endOf(r.memory)}
+	before, after := x.root.split(r.memory)
+	x.root = merge(merge(before, added), after)
 }
 
-// remove deletes r, which must be in x.
 func (x *index) remove(r *Registration) {
-	c := cellOf(r.memory)
-	x.cells[c] = slices.DeleteFunc(x.cells[c], func(other *Registration) bool { return other == r })
-	if len(x.cells[c]) == 0 {
-		delete(x.cells, c)
-	}
-
-	x.counts[c.shift]--
-	if x.counts[c.shift] == 0 {
-		x.shifts = slices.DeleteFunc(x.shifts, func(shift int) bool { return shift == c.shift })
-	}
+	before, after := x.root.split(r.memory)
+	x.root = merge(before, after)
 }
 
 // find returns the Registration of exactly buf, or nil.
 func (x *index) find(buf mem.Memory) *Registration {
-	for _, r := range x.cells[cellOf(buf)] {
-		if sameRange(r.memory, buf) {
-			return r
+	for n := x.root; n != nil; {
+		switch compareRanges(buf, n.registration.memory) {
+		case -1:
+			n = n.left
+		case +1:
+			n = n.right
+		default:
+			return n.registration
 		}
 	}
 	return nil
 }
 
-// near returns all Registrations that contain buf, and a few that do not.
-func (x *index) near(buf mem.Memory) iter.Seq[*Registration] {
-	return func(yield func(*Registration) bool) {
-		for _, shift := range x.shifts {
-			number := buf.Address() >> shift
-			for _, c := range [...]cell{{shift, number - 1}, {shift, number}} {
-				for _, r := range x.cells[c] {
-					if !yield(r) {
-						return
-					}
-				}
-			}
-		}
-	}
+// containing returns the Registrations whose addresses include those of buf.
+func (x *index) containing(buf mem.Memory) iter.Seq[*Registration] {
+	return func(yield func(*Registration) bool) { x.root.visit(buf.Address(), endOf(buf), yield) }
 }
 
-// all returns the Registrations in any order.
-func (x *index) all() (all []*Registration) {
-	for _, inCell := range x.cells {
-		all = append(all, inCell...)
+// all returns all Registrations.
+func (x *index) all() iter.Seq[*Registration] {
+	return func(yield func(*Registration) bool) { x.root.visit(^uintptr(0), 0, yield) }
+}
+
+// visit yields the Registrations in n that begin at or before start, and end at or after end. It returns false if
+// yield has done so.
+func (n *node) visit(start, end uintptr, yield func(*Registration) bool) bool {
+	if n == nil || n.maxEnd < end {
+		return true
 	}
-	return all
+	if !n.left.visit(start, end, yield) {
+		return false
+	}
+
+	m := n.registration.memory
+	if m.Address() > start { // and so do all ranges to the right
+		return true
+	}
+	if endOf(m) >= end && !yield(n.registration) {
+		return false
+	}
+	return n.right.visit(start, end, yield)
+}
+
+// split divides n into the trees of the ranges before and after buf. It drops the node of exactly buf.
+func (n *node) split(buf mem.Memory) (before, after *node) {
+	if n == nil {
+		return nil, nil
+	}
+
+	switch compareRanges(buf, n.registration.memory) {
+	case -1:
+		before, n.left = n.left.split(buf)
+		return before, n.updated()
+	case +1:
+		n.right, after = n.right.split(buf)
+		return n.updated(), after
+	}
+	return n.left, n.right
+}
+
+// merge is the inverse of split.
+func merge(before, after *node) *node {
+	switch {
+	case before == nil:
+		return after
+	case after == nil:
+		return before
+	case before.priority > after.priority:
+		before.right = merge(before.right, after)
+		return before.updated()
+	}
+	after.left = merge(before, after.left)
+	return after.updated()
+}
+
+// updated computes maxEnd after a child has changed, and returns n.
+func (n *node) updated() *node {
+	n.maxEnd = endOf(n.registration.memory)
+	for _, child := range [...]*node{n.left, n.right} {
+		if child != nil {
+			n.maxEnd = max(n.maxEnd, child.maxEnd)
+		}
+	}
+	return n
 }

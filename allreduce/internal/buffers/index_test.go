@@ -28,35 +28,42 @@ func TestIndexMatchesList(t *testing.T) {
 		}
 
 		buf := randomRange()
-		near := slices.Collect(x.near(buf))
+		var containing []*Registration
 		var same *Registration
 		for _, r := range list {
 			if _, contains := mem.Contains(r.memory, buf); contains {
-				require.True(t, slices.Contains(near, r))
+				containing = append(containing, r)
 			}
 			if sameRange(r.memory, buf) {
 				same = r
 			}
 		}
 		require.Same(t, same, x.find(buf))
+		slices.SortFunc(containing, func(a, b *Registration) int { return compareRanges(a.memory, b.memory) })
+		require.True(t, slices.Equal(containing, slices.Collect(x.containing(buf))))
 
 		if same == nil {
 			list = append(list, &Registration{entry: entry{memory: buf}})
 			x.add(list[len(list)-1])
 		}
 	}
-	assert.ElementsMatch(t, list, x.all())
+	assert.ElementsMatch(t, list, slices.Collect(x.all()))
 }
 
-func TestIndexVisitsFewRegistrations(t *testing.T) {
-	const n, size = 10_000, 24
-	memory := mem.Bytes(make([]byte, n*size))
+func depthOf(n *node) int {
+	if n == nil {
+		return 0
+	}
+	return 1 + max(depthOf(n.left), depthOf(n.right))
+}
+
+func TestIndexStaysBalanced(t *testing.T) {
+	const n = 10_000
+	memory := mem.Bytes(make([]byte, 2*n))
 
 	var x index
 	for i := range n {
-		x.add(&Registration{entry: entry{memory: memory.Slice(i*size, size)}})
+		x.add(&Registration{entry: entry{memory: memory.Slice(i, n)}})
 	}
-	for i := range n {
-		require.LessOrEqual(t, len(slices.Collect(x.near(memory.Slice(i*size, size)))), 4)
-	}
+	assert.Less(t, depthOf(x.root), 100, "about 30 is usual")
 }

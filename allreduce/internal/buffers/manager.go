@@ -134,7 +134,7 @@ func (m *Manager) Close() error {
 	}
 
 	var err error
-	for _, r := range m.registrations.all() {
+	for r := range m.registrations.all() {
 		err = errors.Join(err, r.closeRegions())
 	}
 	for _, v := range m.views {

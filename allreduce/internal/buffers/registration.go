@@ -98,7 +98,7 @@ func (m *Manager) registerRegion(buf mem.Memory) (transport.MemoryRegion, error)
 // enclosing returns an open Registration that contains buf and the offset of buf in it, or nil. If
 // forCollective is set, the Registration has a region for collectives. The caller holds m.mu.
 func (m *Manager) enclosing(buf mem.Memory, forCollective bool) (*Registration, int) {
-	for r := range m.registrations.near(buf) {
+	for r := range m.registrations.containing(buf) {
 		usable := r.refs > 0 && (r.region != nil || !forCollective)
 		if off, ok := mem.Contains(r.memory, buf); ok && usable {
 			return r, off
