@@ -77,6 +77,8 @@ type Port struct {
 	Down bool
 	// Blocked means that the port looks healthy, but that its switch drops all packets.
 	Blocked bool
+	// NoMessages means that the driver reports a largest message of 0 bytes, like older ones for Azure's MANA.
+	NoMessages bool
 	// GPUDirect is how the NIC accesses GPU memory.
 	GPUDirect GPUDirect
 	// GPUDirectWith holds the faults that concern only one GPU. They take precedence over GPUDirect.

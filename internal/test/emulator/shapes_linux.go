@@ -103,6 +103,13 @@ func FabricBlocked(h *Host) {
 	}
 }
 
+// NoMessages sets Port.NoMessages for all ports.
+func NoMessages(h *Host) {
+	for i := range h.Ports {
+		h.Ports[i].NoMessages = true
+	}
+}
+
 // PortDown takes the link of a port down.
 func PortDown(port int) Change {
 	return func(h *Host) { h.Ports[port].Down = true }

@@ -212,13 +212,18 @@ func (w *sysfsWriter) addPort(nic string, p Port, id portID) {
 	if p.Blocked {
 		blocked = 1
 	}
+	noMessages := 0
+	if p.NoMessages {
+		noMessages = 1
+	}
 	// Only libibverbs/device.c reads this directory.
 	w.write(device+"/emulator", attributes{
-		"number":  id.number,
-		"host":    id.host,
-		"network": p.Network,
-		"own_gid": gidIndex(p.GIDsBefore),
-		"blocked": blocked,
+		"number":      id.number,
+		"host":        id.host,
+		"network":     p.Network,
+		"own_gid":     gidIndex(p.GIDsBefore),
+		"blocked":     blocked,
+		"no_messages": noMessages,
 	})
 	for gpu, fault := range p.GPUDirectWith {
 		w.write(device+"/emulator/gpudirect", attributes{fmt.Sprint(gpu): int(cmp.Or(fault, p.GPUDirect))})

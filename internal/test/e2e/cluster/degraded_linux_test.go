@@ -60,6 +60,7 @@ func TestFallbackToTCP(t *testing.T) {
 		"fabric blocked":         {healthy.With(emulator.FabricBlocked).Times(2), "the peer did not respond"},
 		"blocked, unused ports":  {emulator.DGXH100(4).With(emulator.FabricBlocked, withRanks(2)).Times(2), "the peer did not respond"},
 		"all compute ports down": {[]emulator.Host{healthy, healthy.With(emulator.PortDown(0), emulator.PortDown(1))}, "port state is DOWN"},
+		"no messages allowed":    {[]emulator.Host{healthy, healthy.With(emulator.NoMessages)}, "a largest message of 0 bytes"},
 		"only storage remains":   {[]emulator.Host{healthy, withStorage.With(emulator.PortDown(0), emulator.PortDown(1))}, "falling back to tcp"},
 	}
 	for name, c := range cases {

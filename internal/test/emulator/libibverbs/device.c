@@ -202,7 +202,7 @@ int ibv_query_port(struct ibv_context *context, uint8_t number, struct _compat_i
 	attr->state = port.active ? IBV_PORT_ACTIVE : IBV_PORT_DOWN;
 	attr->max_mtu = IBV_MTU_4096;
 	attr->active_mtu = IBV_MTU_4096;
-	attr->max_msg_sz = MAX_MESSAGE;
+	attr->max_msg_sz = read_number(context->device, "emulator/no_messages") ? 0 : MAX_MESSAGE;
 	attr->lid = port.lid;
 	attr->link_layer = port.ethernet ? IBV_LINK_LAYER_ETHERNET : IBV_LINK_LAYER_INFINIBAND;
 	return 0;
