@@ -132,11 +132,7 @@ func tune(network string, log io.Writer) (*calibration.Profile, error) {
 	p := calibration.Default()
 	p.Name = hostName()
 
-	tuneLocalLink(&p.Shared, "shared memory", []string{"-t", "shm"}, log)
-	tuneLocalLink(&p.Loopback, "loopback", []string{"-t", "tcp", "-a", "flat"}, log)
-	p.ReducePSPerByte = reduceCost()
-	fmt.Fprintf(log, "%-14s %d ps per byte\n", "reduction", p.ReducePSPerByte)
-
+	// The file comes first, so that a wrong one is refused before the measurements.
 	if network != "" {
 		report, err := readNetworkReport(network)
 		if err != nil {
@@ -144,6 +140,11 @@ func tune(network string, log io.Writer) (*calibration.Profile, error) {
 		}
 		p.Network = fitLink(report, p.Network.MessageNS, log, "network")
 	}
+
+	tuneLocalLink(&p.Shared, "shared memory", []string{"-t", "shm"}, log)
+	tuneLocalLink(&p.Loopback, "loopback", []string{"-t", "tcp", "-a", "flat"}, log)
+	p.ReducePSPerByte = reduceCost()
+	fmt.Fprintf(log, "%-14s %d ps per byte\n", "reduction", p.ReducePSPerByte)
 	return p, p.Validate()
 }
 
