@@ -34,12 +34,12 @@ import (
 //
 // If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
 // that error together with the location from the remaining sources. It also returns an error together with the
-// location if RINGO_PLACE is a single name, which users often mean as a zone. [CheckPlace] must have accepted
-// the variable.
+// location if RINGO_PLACE is valid but probably a mistake, such as a single name that is meant as a zone.
+// [CheckPlace] must have accepted the variable.
 func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (string, error) {
 	node := getenv("RINGO_NODE")
 	if node == "" {
-		return fromVariables(getenv), checkBareName(getenv("RINGO_PLACE"))
+		return fromVariables(getenv), checkMeaning(getenv("RINGO_PLACE"))
 	}
 
 	labels, err := cachedLabels.get(ctx, getenv, node)
@@ -69,7 +69,18 @@ func CheckPlace(place string) error {
 	return nil
 }
 
-func checkBareName(place string) error {
+// knownLevel matches a level that affects the choice of algorithms, also with capitals or a colon. Ringo would take
+// those spellings for other levels or for names.
+var knownLevel = regexp.MustCompile(`(?i)(?:^|/)((region|zone|core|block|rack|node)[=:])`)
+
+// checkMeaning returns an error if a valid value of RINGO_PLACE is unlikely to mean what the user intends.
+func checkMeaning(place string) error {
+	for _, m := range knownLevel.FindAllStringSubmatch(place, -1) {
+		if want := strings.ToLower(m[2]) + "="; m[1] != want {
+			return fmt.Errorf("RINGO_PLACE=%q has %q, which is not a level that Ringo knows; write %q", place, m[1], want)
+		}
+	}
+
 	if place == "" || strings.ContainsAny(place, "=/") {
 		return nil
 	}

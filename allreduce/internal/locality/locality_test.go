@@ -117,6 +117,16 @@ func TestBareNameIsNodeWithWarning(t *testing.T) {
 	assert.ErrorContains(t, err, "names a node; write zone=us-east-1a")
 }
 
+func TestMisspelledLevelCausesWarning(t *testing.T) {
+	for place, want := range map[string]string{"Zone=a": "zone=", "zone=a/RACK=r7": "rack=", "zone:a/rack:r7": "zone="} {
+		_, err := Detect(t.Context(), variables{"RINGO_PLACE": place}.get, nil)
+		assert.ErrorContains(t, err, "write "+strconv.Quote(want))
+	}
+
+	_, err := Detect(t.Context(), variables{"RINGO_PLACE": "zone=Zone:a/Room=1/subzone=b/node=n3"}.get, nil)
+	assert.NoError(t, err)
+}
+
 func TestCheckPlace(t *testing.T) {
 	for _, place := range []string{"", "n3", "b1/r7/n3", "zone=a/rack=r7", "zone=/node=n3", "zone=a/"} {
 		assert.NoError(t, CheckPlace(place), place)
