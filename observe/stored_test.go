@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -57,4 +58,10 @@ func TestRecordVersion(t *testing.T) {
 		_, err := observe.Read(bytes.NewReader(text))
 		assert.ErrorContains(t, err, storedtest.Newer(2), name)
 	}
+}
+
+func TestResavedRecords(t *testing.T) {
+	resave.Check(t, string(storedtest.Read(t, "dump-1.ringo.json")), func(text []byte) ([]*observe.Record, error) {
+		return observe.Read(bytes.NewReader(text))
+	})
 }

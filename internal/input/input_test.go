@@ -70,3 +70,11 @@ func TestDecodeJSON(t *testing.T) {
 	assert.ErrorIs(t, DecodeJSON([]byte(`{"A": 1} {"A": 2}`), &v), ErrFurtherDocument)
 	assert.ErrorIs(t, DecodeJSON([]byte(`{"A": 1}}`), &v), ErrFurtherDocument)
 }
+
+func TestDecodeJSONRejectsRepeatedKeys(t *testing.T) {
+	var v any
+	assert.NoError(t, DecodeJSON([]byte(`{"a": {"a": "a", "b": []}, "b": [{"a": 1}, {"a": 1}, "b", "b"]}`), &v))
+	for _, text := range []string{`{"a": 1, "a": 1}`, `{"a": {}, "b": 1, "\u0061": 2}`, `[1, {"b": {"a": [], "a": null}}]`} {
+		assert.ErrorContains(t, DecodeJSON([]byte(text), &v), `key "a" twice`, text)
+	}
+}

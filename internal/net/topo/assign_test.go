@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
+
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
@@ -122,6 +124,12 @@ func TestTopologyFile(t *testing.T) {
 
 	assert.NoError(t, host.CheckGPUDirect(firstGPU, host.Ports[7], DistancePXB))
 	assert.Equal(t, "76543210", assigned(t, host, unbound(8)))
+}
+
+func TestResavedTopologyFile(t *testing.T) {
+	clean, err := os.ReadFile("testdata/flat-vm.xml")
+	require.NoError(t, err)
+	resave.Check(t, string(clean), parseTopologyFile)
 }
 
 // Every device in a file gets a location, so it shares a switch or a host bridge with itself.

@@ -3,7 +3,6 @@
 package calibration
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -48,7 +47,10 @@ func Load(path string) (*Profile, error) {
 	return Parse(data)
 }
 
-// Parse decodes and validates the JSON form of a Profile.
+const howToCreate = "create a profile with arbench tune"
+
+// Parse decodes and validates the JSON form of a Profile. It rejects unknown keys, because a misspelled cost would
+// count as zero.
 func Parse(b []byte) (*Profile, error) {
 	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("profile", b, tuner.ProfileVersion); err != nil {
@@ -56,15 +58,14 @@ func Parse(b []byte) (*Profile, error) {
 	}
 
 	var p Profile
-	if err := json.Unmarshal(b, &p); err != nil {
-		return nil, fmt.Errorf("parse profile: %w", err)
+	if err := input.DecodeJSON(b, &p); err != nil {
+		return nil, fmt.Errorf("parse profile: %w; %s", err, howToCreate)
 	}
 	p.Version = tuner.ProfileVersion
 
-	// Other files, such as dumps and hints, have a version and a name too.
 	empty := Profile{Costs: Costs{Version: p.Version, Name: p.Name}}
 	if p == empty {
-		return nil, errors.New("parse profile: the file has no costs; create a profile with arbench tune")
+		return nil, errors.New("parse profile: the file has no costs; " + howToCreate)
 	}
 	return &p, p.Validate()
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 )
 
@@ -27,6 +28,15 @@ func TestStoredProfile(t *testing.T) {
 func TestOtherFileIsNoProfile(t *testing.T) {
 	for _, text := range []string{`{}`, `{"schema_version": 2}`, `{"version": 1, "name": "train", "ranks": 8}`} {
 		_, err := calibration.Parse([]byte(text))
-		assert.ErrorContains(t, err, "has no costs", text)
+		assert.ErrorContains(t, err, "create a profile with arbench tune", text)
 	}
+}
+
+func TestMisspelledCost(t *testing.T) {
+	_, err := calibration.Parse(storedtest.Edit(t, storedtest.Read(t, "profile-1.json"), "latency_ns", "latency_us"))
+	assert.ErrorContains(t, err, `"latency_us"`)
+}
+
+func TestResavedProfile(t *testing.T) {
+	resave.Check(t, string(storedtest.Read(t, "profile-1.json")), calibration.Parse)
 }

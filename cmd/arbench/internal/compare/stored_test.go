@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 )
 
@@ -20,4 +21,14 @@ func TestStoredResult(t *testing.T) {
 	newer := storedtest.Edit(t, stored, `"schema_version": 2,`, `"schema_version": 3, "errors": 0,`)
 	_, err = Read(storedtest.TempFile(t, "newer.json", newer))
 	assert.ErrorContains(t, err, storedtest.Newer(3))
+}
+
+func TestResavedResult(t *testing.T) {
+	resave.Check(t, string(storedtest.Read(t, "result-2.json")), func(text []byte) (any, error) {
+		set, err := Read(storedtest.TempFile(t, "result.json", text))
+		if err != nil {
+			return nil, err
+		}
+		return set.Runs, nil
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 )
 
@@ -33,4 +34,10 @@ func TestStoredReportOfCrashedRank(t *testing.T) {
 	require.NoError(t, err)
 	isMismatch := func(f Finding) bool { return f.Cause == versionMismatch }
 	assert.True(t, slices.ContainsFunc(r.Findings, isMismatch), "%+v", r.Findings)
+}
+
+func TestResavedReport(t *testing.T) {
+	resave.Check(t, string(storedtest.Read(t, "report-2.json")), func(text []byte) (*Report, error) {
+		return Load(bytes.NewReader(text))
+	})
 }
