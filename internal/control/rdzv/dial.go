@@ -421,12 +421,22 @@ func (r *dialRounds) collectResults(ctx context.Context) (*client, error) {
 			return nil, nil
 
 		case <-ctx.Done():
-			elapsed := time.Since(r.history.start).Round(time.Millisecond)
-			err := fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
-				r.dialer.name, elapsed, r.history.tries, r.history.summary(), ctxerr.Of(ctx))
-			return nil, withKind(r.history.kind(), err)
+			return nil, r.timeoutError(ctx)
 		}
 	}
+}
+
+// timeoutError returns the error for a dial whose context has ended.
+func (r *dialRounds) timeoutError(ctx context.Context) error {
+	kind := r.history.kind()
+	problem := "no store at"
+	if kind == ErrDenied {
+		problem = "denied by the store at"
+	}
+
+	elapsed := time.Since(r.history.start).Round(time.Millisecond)
+	return withKind(kind, fmt.Errorf("rendezvous: %s %s after %v (tried %d times; last error: %s): %w",
+		problem, r.dialer.name, elapsed, r.history.tries, r.history.summary(), ctxerr.Of(ctx)))
 }
 
 // recordFailure returns an error if further attempts are pointless.

@@ -89,6 +89,22 @@ func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
 	assert.Empty(t, lines)
 }
 
+// A deadline may end the dial while it still waits for another store to take over the address.
+func TestWrongTokenUntilDeadline(t *testing.T) {
+	s, _ := serveTest(t, ServerConfig{Token: []byte(rightToken)})
+	_, rejection := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte("wrong-token-for-tests"), conflictTimeout: noConflictWait})
+
+	rounds := dialRounds{dialer: &storeDialer{name: s.Addr()}}
+	rounds.history.endpoints = []endpoint{{addr: s.Addr()}}
+	rounds.history.lastErr = map[string]error{s.Addr(): rejection}
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+
+	err := rounds.timeoutError(expired)
+	assert.ErrorIs(t, err, ErrDenied)
+	assert.ErrorContains(t, err, "denied by the store at "+s.Addr())
+}
+
 func TestWrongToken(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{Token: []byte(rightToken)})
 	for _, token := range []string{"wrong-token-for-tests", ""} {
