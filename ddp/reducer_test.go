@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -392,6 +393,10 @@ func TestSecondCopyOnlyForWait(t *testing.T) {
 }
 
 func TestQuantized(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("only messages between hosts are quantized, and Windows has no TCP transport")
+	}
+
 	t.Run("float32", func(t *testing.T) { testQuantized[float32](t, Config{Quantized: true}) })
 	t.Run("float64", func(t *testing.T) { testQuantized[float64](t, Config{Quantized: true}) })
 	t.Run("bfloat16", func(t *testing.T) { testQuantized[float32](t, Config{Quantized: true, BFloat16: true}) })
