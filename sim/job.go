@@ -151,6 +151,7 @@ type JobState struct {
 	seq     int         // position in submission order
 	version int         // incremented to invalidate queued events
 	grants  []Resources // see Decision.Grants
+	updated bool        // the job is in simulation.updated
 
 	runTime         Time // run time accumulated before Since
 	gpuTime         Time // GPU time accumulated before Since

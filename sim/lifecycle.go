@@ -140,6 +140,7 @@ func (s *simulation) start(d Decision) error {
 		s.free.Take([]GPU{g})
 	}
 
+	s.noteUpdate(j) // while the job is still queued
 	j.Alloc = d.Alloc
 	j.grants = d.Grants
 	j.Speed = cmp.Or(d.Speed, 1)
@@ -244,7 +245,8 @@ func (s *simulation) retire(j *JobState) {
 
 // noteUpdate adds j to the result of [View.Updated] if it is queued.
 func (s *simulation) noteUpdate(j *JobState) {
-	if j.Waiting() {
+	if j.Waiting() && !j.updated {
+		j.updated = true
 		s.updated = append(s.updated, j)
 	}
 }

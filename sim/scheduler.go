@@ -78,12 +78,18 @@ func (v *View) Arrived() []*JobState {
 	return v.arrived
 }
 
-// Updated returns the jobs that have ended or reported progress while they were queued, since the previous
-// call. With it, a scheduler that keeps its own queue need not check every job in every call. Like
-// [View.Arrived], it serves only one caller.
+// Updated returns the jobs that have started, ended or reported progress while they were queued, since the
+// previous call. It lists each job once, and counts a migration as a start. With it, a scheduler that keeps
+// its own queue need not check every job in every call.
+//
+// Like [View.Arrived], it serves only one caller. The schedulers of package policy call both, so a scheduler
+// that wraps one of them must call neither.
 func (v *View) Updated() []*JobState {
 	updated := v.s.updated
 	v.s.updated = nil
+	for _, j := range updated {
+		j.updated = false
+	}
 	return updated
 }
 
@@ -190,6 +196,7 @@ func (s *simulation) adopt(jobs []*JobState) jobList {
 	for _, original := range jobs {
 		j := *original
 		j.now = &s.now
+		j.updated = false
 		if j.progress != nil { // the model cannot be copied, and must not be shared
 			j.useEstimate(original.Remaining(), s.config.Costs)
 		}

@@ -33,11 +33,12 @@ type backlog struct {
 
 	classes  []*jobClass // none is empty
 	byKey    map[classKey]*jobClass
-	admitted jobMap[int] // position in the order of admission
-	count    int         // jobs admitted so far
-	view     *sim.View   // for order.key
-	pool     *sim.Pool   // only for Constrains
-	spare    *cursorHeap // reused by merge
+	classOf  map[*sim.JobState]*jobClass // has exactly the parked jobs
+	admitted jobMap[int]                 // position in the order of admission
+	count    int                         // jobs admitted so far
+	view     *sim.View                   // for order.key
+	pool     *sim.Pool                   // only for Constrains
+	spare    *cursorHeap                 // reused by merge
 }
 
 // A steadyOrder describes an [Order] under which two queued jobs of the same class never change places.
@@ -51,8 +52,9 @@ type steadyOrder struct {
 	group func(j *sim.JobState) jobGroup
 	// pinned reports whether Sort must keep seeing a queued job.
 	pinned func(j *sim.JobState) bool
-	// started is called when a parked job starts, before [Trigger.Next].
-	started func(now sim.Time, j *sim.JobState)
+	// unparked is called when a parked job is listed again. If the current pass starts the job, the call
+	// precedes [Trigger.Next]. Otherwise it precedes the next Sort.
+	unparked func(now sim.Time, j *sim.JobState)
 	// merges reports that Sort visits the parked jobs itself, and returns claims for them.
 	merges bool
 }
@@ -186,6 +188,7 @@ func (b *backlog) add(j *sim.JobState) {
 
 	i := b.search(class.jobs.All(), j)
 	class.jobs.Insert(i, j)
+	b.classOf[j] = class
 }
 
 func (b *backlog) keyOf(j *sim.JobState) classKey {
@@ -201,20 +204,14 @@ func (b *backlog) keyOf(j *sim.JobState) classKey {
 
 // remove deletes j from b, and reports whether it was parked.
 func (b *backlog) remove(j *sim.JobState) bool {
-	if len(b.classes) == 0 {
-		return false
-	}
-	class := b.byKey[b.keyOf(j)]
+	class := b.classOf[j]
 	if class == nil {
 		return false
 	}
+	delete(b.classOf, j)
 
 	// A binary search could miss a job that has changed. Jobs that start are near the front anyway.
-	i := slices.Index(class.jobs.All(), j)
-	if i < 0 {
-		return false
-	}
-	class.jobs.Delete(i)
+	class.jobs.Delete(slices.Index(class.jobs.All(), j))
 
 	if class.jobs.Len() == 0 {
 		delete(b.byKey, class.classKey)

@@ -23,6 +23,8 @@ type scenario struct {
 	overrides Overrides
 	strict    bool // turns backfill off
 	explainID int
+	// wrap, if non-nil, returns the scheduler that a user builds from the policy, and the policy in it.
+	wrap func(*Policy) (sim.Scheduler, *Policy)
 }
 
 // newScenario draws times in multiples of ten minutes, so that many jobs tie.
@@ -79,11 +81,14 @@ func (s *scenario) run(t *testing.T, spec string, parksUntil sim.Time) []string 
 	require.NoError(t, err)
 	p := scheduler.(*Policy)
 	p.Launch.Strict = p.Launch.Strict || s.strict
+	if s.wrap != nil {
+		scheduler, p = s.wrap(p)
+	}
 
 	var log []string
 	_, err = sim.Run(t.Context(), sim.Config{
 		Cluster:    cluster,
-		Scheduler:  p,
+		Scheduler:  scheduler,
 		Costs:      costs,
 		Submitters: []sim.Submitter{workload.FromJobs(s.jobs...).Submitter()},
 		Changes:    s.changes,
@@ -131,6 +136,41 @@ func TestParkingKeepsSchedule(t *testing.T) {
 			}
 		})
 	}
+}
+
+// checkWrapped compares each policy with the same policy without a backlog, after wrapping both.
+func checkWrapped(t *testing.T, wrap func(*Policy) (sim.Scheduler, *Policy)) {
+	for _, spec := range parkingPolicies {
+		t.Run(spec, func(t *testing.T) {
+			r := testenv.Rand(t)
+			for range 5 {
+				s := newScenario(r)
+				s.wrap = wrap
+				require.Equal(t, s.run(t, spec, 0), s.run(t, spec, sim.Never))
+			}
+		})
+	}
+}
+
+// A gapFiller is a user's scheduler that starts the newest job that fits whenever its policy decides nothing.
+type gapFiller struct{ *Policy }
+
+func (g gapFiller) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
+	decisions, next := g.Policy.Schedule(v)
+	if len(decisions) > 0 {
+		return decisions, next
+	}
+
+	for _, j := range slices.Backward(v.Waiting()) {
+		if pool := v.Free().For(j.Job); pool.Usable() >= j.GPUs {
+			return []sim.Decision{{Job: j, Alloc: FirstFree.Find(v, pool, requestedSize(j))}}, next
+		}
+	}
+	return nil, next
+}
+
+func TestWrapperStartsParkedJobs(t *testing.T) {
+	checkWrapped(t, func(p *Policy) (sim.Scheduler, *Policy) { return gapFiller{p}, p })
 }
 
 func TestWrappedPreemptionSeesAllJobs(t *testing.T) {

@@ -15,10 +15,11 @@ import (
 func (p *Policy) parking(order steadyOrder) *Policy {
 	p.setDefaults()
 	p.backlog = backlog{
-		order: order,
-		sort:  reflect.ValueOf(p.Order.Sort),
-		run:   reflect.ValueOf(p.Preemption.Run),
-		byKey: map[classKey]*jobClass{},
+		order:   order,
+		sort:    reflect.ValueOf(p.Order.Sort),
+		run:     reflect.ValueOf(p.Preemption.Run),
+		byKey:   map[classKey]*jobClass{},
+		classOf: map[*sim.JobState]*jobClass{},
 	}
 	return p
 }
@@ -36,30 +37,37 @@ func (p *Policy) inOrder(claims []Claim, wanted func(Claim) bool) iter.Seq2[Clai
 // unparkStarted lists the parked jobs that the decisions start.
 func (p *Policy) unparkStarted(v *sim.View, decisions []sim.Decision) {
 	for _, d := range decisions {
-		if !d.Job.Waiting() || d.Alloc == nil {
-			continue
-		}
-		wasParked := p.unpark(d.Job)
-		if started := p.backlog.order.started; wasParked && started != nil {
-			started(v.Now(), d.Job)
+		if d.Job.Waiting() && d.Alloc != nil {
+			p.unpark(v, d.Job)
 		}
 	}
 }
 
-// unpark moves j from the backlog to its place in p.jobs, and reports whether it was parked.
-func (p *Policy) unpark(j *sim.JobState) bool {
-	if !p.backlog.remove(j) {
-		return false
+// unpark moves j to its place in p.jobs if it is parked.
+func (p *Policy) unpark(v *sim.View, j *sim.JobState) {
+	if wasParked := p.backlog.remove(j); !wasParked {
+		return
 	}
+
 	i := p.backlog.search(p.jobs, j)
 	p.jobs = slices.Insert(p.jobs, i, j)
-	return true
+	if unparked := p.backlog.order.unparked; unparked != nil {
+		unparked(v.Now(), j)
+	}
+}
+
+// unparkUpdated lists the parked jobs that have changed since the previous pass. Such a job has ended, has
+// reported progress, or was started by a scheduler that wraps p.
+func (p *Policy) unparkUpdated(v *sim.View) {
+	for _, j := range v.Updated() {
+		p.unpark(v, j)
+	}
 }
 
 // stopParking lists all jobs for the rest of the simulation.
-func (p *Policy) stopParking() {
+func (p *Policy) stopParking(v *sim.View) {
 	for len(p.backlog.classes) > 0 {
-		p.unpark(p.backlog.classes[0].jobs.All()[0])
+		p.unpark(v, p.backlog.classes[0].jobs.All()[0])
 	}
 	p.backlog = backlog{}
 }

@@ -195,9 +195,10 @@ func (p *Policy) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	}
 
 	if p.backlog.enabled() && !p.backlog.suits(p) {
-		p.stopParking()
+		p.stopParking(v)
 	}
-	p.dropEnded(v)
+	p.unparkUpdated(v)
+	p.dropEnded()
 	p.admit(v)
 	claims := p.Order.Sort(v, p.jobs)
 	p.jobs = p.backlog.park(v, p.jobs)
@@ -268,13 +269,8 @@ func (p *Policy) setDefaults() {
 	}
 }
 
-// dropEnded forgets the jobs that have ended, whether or not they were admitted. It also lists the parked
-// jobs that have made progress, because their priority may have changed.
-func (p *Policy) dropEnded(v *sim.View) {
-	for _, j := range v.Updated() {
-		p.unpark(j)
-	}
-
+// dropEnded forgets the listed jobs that have ended.
+func (p *Policy) dropEnded() {
 	p.jobs = slices.DeleteFunc(p.jobs, func(j *sim.JobState) bool {
 		if j.Ended {
 			p.demand -= j.GPUs

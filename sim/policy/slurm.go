@@ -66,7 +66,7 @@ func newSlurm(s *Setup) sim.Scheduler {
 	}
 
 	m.backlog = &p.backlog
-	return p.parking(steadyOrder{key: m.key, compare: bySubmission, group: slurmGroup, started: m.started})
+	return p.parking(steadyOrder{key: m.key, compare: bySubmission, group: slurmGroup, unparked: m.unparked})
 }
 
 // slurmGroup implements steadyOrder.group. Among jobs of the same user, priority and size, the oldest always
@@ -93,9 +93,10 @@ type multifactor struct {
 	backlog                            *backlog
 
 	users        map[string]*association
-	jobs         []chargedJob // jobs of the previous pass
-	chargedUntil sim.Time     // time up to which usage is charged
-	nextUpdate   sim.Time     // time from which the fair-share factors are stale
+	jobs         []chargedJob     // jobs of the previous pass
+	requeued     jobMap[sim.Time] // GPU time of the jobs that are queued again, all of which is charged
+	chargedUntil sim.Time         // time up to which usage is charged
+	nextUpdate   sim.Time         // time from which the fair-share factors are stale
 
 	current, previous priorities // of the latest two passes
 }
@@ -139,6 +140,9 @@ func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	hasNewUser := false
 	for _, j := range jobs {
 		m.jobs = append(m.jobs, chargedJob{JobState: j, charged: j.GPUTime()})
+		if j.Waiting() && j.GPUTime() > 0 {
+			m.requeued.put(j, j.GPUTime())
+		}
 		if m.users[j.User] == nil {
 			m.users[j.User] = &association{}
 			hasNewUser = true
@@ -168,9 +172,9 @@ func (m *multifactor) wakeup(v *sim.View, _ func(*sim.JobState) bool) sim.Time {
 // key is the sortKey of the current pass. The highest priority comes first.
 func (m *multifactor) key(_ *sim.View, j *sim.JobState) float64 { return -m.priority(&m.current, j) }
 
-// started adds j to m.jobs, where sort would have found it if it had not been parked. The order of m.jobs
+// unparked adds j to m.jobs, where sort would have found it if it had not been parked. The order of m.jobs
 // determines how usage is rounded, which must not depend on parking.
-func (m *multifactor) started(_ sim.Time, j *sim.JobState) {
+func (m *multifactor) unparked(_ sim.Time, j *sim.JobState) {
 	if slices.ContainsFunc(m.jobs, func(other chargedJob) bool { return other.JobState == j }) {
 		return // parked in this pass
 	}
@@ -184,7 +188,7 @@ func (m *multifactor) started(_ sim.Time, j *sim.JobState) {
 		}
 		return cmp.Or(cmp.Compare(m.priority(&m.previous, other), priority), bySubmission(j, other)) < 0
 	})
-	m.jobs = slices.Insert(m.jobs, i, chargedJob{JobState: j, charged: j.GPUTime()})
+	m.jobs = slices.Insert(m.jobs, i, chargedJob{JobState: j, charged: m.requeued.get(j)})
 }
 
 func (m *multifactor) priority(pass *priorities, j *sim.JobState) float64 {

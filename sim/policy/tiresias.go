@@ -73,7 +73,7 @@ func (s *Setup) tiresias(q *feedbackQueue) *Policy {
 		p.Launch = delayedLaunch(polluxLaunchDelay)
 		p.Trigger = p.Trigger.InRounds(polluxRound)
 	}
-	return p.parking(steadyOrder{compare: q.compare, pinned: q.pinned, started: q.started})
+	return p.parking(steadyOrder{compare: q.compare, pinned: q.pinned, unparked: q.unparked})
 }
 
 // feedbackQueue is the multilevel feedback queue of Tiresias. It favors short jobs without knowing
@@ -176,8 +176,8 @@ func (q *feedbackQueue) pinned(job *sim.JobState) bool {
 	return j.runs || q.canPromote(j) || q.renumbersAll()
 }
 
-// started implements steadyOrder.started.
-func (q *feedbackQueue) started(now sim.Time, job *sim.JobState) {
+// unparked implements steadyOrder.unparked.
+func (q *feedbackQueue) unparked(now sim.Time, job *sim.JobState) {
 	j := q.byJob.get(job)
 	if i, isListed := slices.BinarySearchFunc(q.listed, j, q.byPlace); !isListed {
 		q.account(now, j)
