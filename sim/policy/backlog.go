@@ -28,7 +28,8 @@ import (
 // The zero value parks no jobs.
 type backlog struct {
 	order steadyOrder
-	// sort and run are the components that know of the backlog. Any others must see all jobs.
+	// The policy for which the backlog was made, and its functions at that time; see suits.
+	owner     *Policy
 	sort, run reflect.Value
 
 	classes  []*jobClass // none is empty
@@ -100,10 +101,16 @@ type jobClass struct {
 // enabled reports whether b parks jobs.
 func (b *backlog) enabled() bool { return b.byKey != nil }
 
-// suits reports whether p still has the components for which b was made. A user may have replaced them, or
-// only their functions. Functions are not comparable, but their Values are equal only for the same closure.
+// suits reports whether p is the policy for which b was made, and still has the same Sort and Run. Only those
+// functions know of the parked jobs. A user may replace or wrap them at any time by assigning to a field, so
+// nothing but their identity reveals a change. A user may also copy the policy, but the components of the
+// copy still point to the original's backlog.
+//
+// Go cannot compare functions, so suits compares their Values. A Value holds all that is needed to call a
+// function, so equal Values have the same code and the same captured variables. [reflect.Value.Pointer] would
+// not do, because all closures of one function literal share it.
 func (b *backlog) suits(p *Policy) bool {
-	return b.sort == reflect.ValueOf(p.Order.Sort) && b.run == reflect.ValueOf(p.Preemption.Run)
+	return b.owner == p && b.sort == reflect.ValueOf(p.Order.Sort) && b.run == reflect.ValueOf(p.Preemption.Run)
 }
 
 // admit records that j is the latest job to be admitted.

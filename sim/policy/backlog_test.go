@@ -173,6 +173,29 @@ func TestWrapperStartsParkedJobs(t *testing.T) {
 	checkWrapped(t, func(p *Policy) (sim.Scheduler, *Policy) { return gapFiller{p}, p })
 }
 
+func TestCopiedPolicy(t *testing.T) {
+	checkWrapped(t, func(p *Policy) (sim.Scheduler, *Policy) {
+		copied := *p
+		return &copied, &copied
+	})
+}
+
+// TestSuitsTellsClosuresApart replaces an order with one that has the same code but other variables.
+func TestSuitsTellsClosuresApart(t *testing.T) {
+	orders := map[string]func(sortKey) Order{
+		"function literal": func(key sortKey) Order { return By("", key) },
+		"method value":     func(key sortKey) Order { return Order{Sort: newRanking("", key).sort} },
+	}
+	for name, orderBy := range orders {
+		p := &Policy{Order: orderBy(requestedGPUs)}
+		p.parking(steadyOrder{})
+		assert.True(t, p.backlog.suits(p), name)
+
+		p.Order = orderBy(remainingTime)
+		assert.False(t, p.backlog.suits(p), name)
+	}
+}
+
 func TestWrappedPreemptionSeesAllJobs(t *testing.T) {
 	config, p := overloaded(t, "fifo", 50, 0)
 	p.Preemption.Run = func(p *Policy, v *sim.View, claims []Claim) []sim.Decision {

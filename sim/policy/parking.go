@@ -15,6 +15,7 @@ import (
 func (p *Policy) parking(order steadyOrder) *Policy {
 	p.setDefaults()
 	p.backlog = backlog{
+		owner:   p,
 		order:   order,
 		sort:    reflect.ValueOf(p.Order.Sort),
 		run:     reflect.ValueOf(p.Preemption.Run),

@@ -25,7 +25,8 @@ import (
 // Termination is not part of a pass; the simulation consults it through [sim.Terminator].
 //
 // In most built-in policies, a pass looks at only as many queued jobs as it can serve. If you replace the
-// Order or the Preemption, every pass presents all admitted jobs to them, and takes time in proportion.
+// Order or the Preemption, or copy the Policy, every pass presents all admitted jobs to them, and takes time
+// in proportion.
 //
 // Policies and some components are stateful and must not be shared between simulations. Unset
 // components default to [AdmitAll], [FIFO], [BestFit], [NoPreemption], [Epochs] and [OnChange].
