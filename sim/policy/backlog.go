@@ -37,7 +37,7 @@ type backlog struct {
 	classOf  map[*sim.JobState]*jobClass // has exactly the parked jobs
 	admitted jobMap[int]                 // position in the order of admission
 	count    int                         // jobs admitted so far
-	view     *sim.View                   // for order.key
+	view     *sim.View                   // for order.key and the cluster
 	pool     *sim.Pool                   // only for Constrains
 	spare    *cursorHeap                 // reused by merge
 }
@@ -79,17 +79,23 @@ type classKey struct {
 // needs holds the fields of a job that determine which GPUs of a [sim.Pool] it can use.
 type needs struct {
 	cpus, memoryGB, proportionalSpeed float64
-	speeds, allowedNodes              uintptr // identities of the maps, which the jobs keep alive
+	nodes                             string // has a 1 for each node that the job may use, and a 0 for the others; empty means all
 }
 
-func needsOf(j *sim.Job) needs {
-	return needs{
-		cpus:              j.CPUs,
-		memoryGB:          j.MemoryGB,
-		proportionalSpeed: j.ProportionalSpeed,
-		speeds:            reflect.ValueOf(j.Speeds).Pointer(),
-		allowedNodes:      reflect.ValueOf(j.AllowedNodes).Pointer(),
+func needsOf(c *sim.Cluster, j *sim.Job) needs {
+	n := needs{cpus: j.CPUs, memoryGB: j.MemoryGB, proportionalSpeed: j.ProportionalSpeed}
+	if j.Speeds == nil && j.AllowedNodes == nil {
+		return n
 	}
+
+	nodes := make([]byte, len(c.Nodes))
+	for i := range c.Nodes {
+		if c.Nodes[i].GPUSpeed(j) != 0 {
+			nodes[i] = 1
+		}
+	}
+	n.nodes = string(nodes)
+	return n
 }
 
 // A jobClass holds parked jobs in priority order.
@@ -201,7 +207,7 @@ func (b *backlog) add(j *sim.JobState) {
 func (b *backlog) keyOf(j *sim.JobState) classKey {
 	key := classKey{gpus: j.GPUs, minGPUs: j.MinGPUs(), constrained: b.pool.Constrains(j.Job)}
 	if key.constrained {
-		key.needs = needsOf(j.Job)
+		key.needs = needsOf(b.view.Cluster(), j.Job)
 	}
 	if b.order.group != nil {
 		key.jobGroup = b.order.group(j)

@@ -3,6 +3,7 @@ package policy
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -84,6 +85,28 @@ func TestWorkGrowsWithJobs(t *testing.T) {
 	for _, spec := range []string{"fifo-backfill", "srtf", "drs"} {
 		t.Run(spec+" without enough CPUs", func(t *testing.T) { check(t, spec, 2) })
 	}
+}
+
+// TestEqualNeedsShareClass gives each job its own map of speeds, as a table of throughputs does. With a class
+// for each job, a pass would look at the whole queue.
+func TestEqualNeedsShareClass(t *testing.T) {
+	cluster, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "a", GPUs: 1, Type: "v100"}})
+	require.NoError(t, err)
+	var jobs []*sim.Job
+	for id := range 10 {
+		speeds := map[string]float64{"v100": float64(1 + id)}
+		jobs = append(jobs, &sim.Job{ID: id, GPUs: 1, Duration: time.Hour, Speeds: speeds})
+	}
+
+	p := new(Policy).parking(steadyOrder{})
+	_, err = sim.Run(t.Context(), sim.Config{
+		Cluster:    cluster,
+		Scheduler:  p,
+		Submitters: []sim.Submitter{workload.FromJobs(jobs...).Submitter()},
+		Until:      time.Minute,
+	})
+	require.NoError(t, err)
+	assert.Len(t, p.backlog.classes, 1)
 }
 
 func BenchmarkOverloaded(b *testing.B) {
