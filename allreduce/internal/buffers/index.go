@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// An index finds Registrations by their ranges in logarithmic time, however they overlap. The zero value is empty.
+// An index finds Registrations by their ranges, in logarithmic time for each result. The zero value is empty.
 //
 // It is an interval tree in the form of a treap: a search tree by range, and a heap by random priorities, which keep
 // it balanced. No two Registrations have the same range.
@@ -35,6 +35,7 @@ func (x *index) add(r *Registration) {
 	x.root = merge(merge(before, added), after)
 }
 
+// remove deletes r, which must be in x.
 func (x *index) remove(r *Registration) {
 	before, after := x.root.split(r.memory)
 	x.root = merge(before, after)
@@ -55,14 +56,22 @@ func (x *index) find(buf mem.Memory) *Registration {
 	return nil
 }
 
-// containing returns the Registrations whose addresses include those of buf.
+// containing returns the Registrations whose addresses include those of buf. The one of exactly buf comes first,
+// because it is the cheapest to register and the only one that a persistent request keeps open.
 func (x *index) containing(buf mem.Memory) iter.Seq[*Registration] {
-	return func(yield func(*Registration) bool) { x.root.visit(buf.Address(), endOf(buf), yield) }
+	return func(yield func(*Registration) bool) {
+		exact := x.find(buf)
+		if exact != nil && !yield(exact) {
+			return
+		}
+		x.root.visit(buf.Address(), endOf(buf), func(r *Registration) bool { return r == exact || yield(r) })
+	}
 }
 
 // all returns all Registrations.
 func (x *index) all() iter.Seq[*Registration] {
-	return func(yield func(*Registration) bool) { x.root.visit(^uintptr(0), 0, yield) }
+	const anyStart, anyEnd = ^uintptr(0), 0
+	return func(yield func(*Registration) bool) { x.root.visit(anyStart, anyEnd, yield) }
 }
 
 // visit yields the Registrations in n that begin at or before start, and end at or after end. It returns false if
@@ -102,7 +111,7 @@ func (n *node) split(buf mem.Memory) (before, after *node) {
 	return n.left, n.right
 }
 
-// merge is the inverse of split.
+// merge joins two trees. All ranges in before must precede those in after.
 func merge(before, after *node) *node {
 	switch {
 	case before == nil:

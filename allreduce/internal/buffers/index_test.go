@@ -39,8 +39,12 @@ func TestIndexMatchesList(t *testing.T) {
 			}
 		}
 		require.Same(t, same, x.find(buf))
-		slices.SortFunc(containing, func(a, b *Registration) int { return compareRanges(a.memory, b.memory) })
-		require.True(t, slices.Equal(containing, slices.Collect(x.containing(buf))))
+		found := slices.Collect(x.containing(buf))
+		require.True(t, same == nil || found[0] == same)
+		byRange := func(a, b *Registration) int { return compareRanges(a.memory, b.memory) }
+		slices.SortFunc(found, byRange)
+		slices.SortFunc(containing, byRange)
+		require.True(t, slices.Equal(containing, found))
 
 		if same == nil {
 			list = append(list, &Registration{entry: entry{memory: buf}})
