@@ -13,19 +13,19 @@ import (
 
 // BenchmarkPrepareMany prepares and closes n requests. The time per request should hardly grow with n.
 func BenchmarkPrepareMany(b *testing.B) {
-	const length = 16
+	const length, peer = 16, 1
 	kinds := []struct {
 		name    string
-		request func(memory []float32, i, peer int) allreduce.Request
+		request func(memory []float32, i int) allreduce.Request
 	}{
-		{"collectives", func(memory []float32, i, _ int) allreduce.Request {
+		{"collectives", func(memory []float32, i int) allreduce.Request {
 			x := memory[i*length:][:length]
 			return allreduce.AllReduceRequest(x, x, reduce.Sum)
 		}},
-		{"messages", func(memory []float32, i, peer int) allreduce.Request {
+		{"messages", func(memory []float32, i int) allreduce.Request {
 			return allreduce.SendRequest(memory[i*length:][:length], peer)
 		}},
-		{"overlapping", func(memory []float32, i, peer int) allreduce.Request {
+		{"overlapping", func(memory []float32, i int) allreduce.Request {
 			return allreduce.SendRequest(memory[i:][:len(memory)/2], peer)
 		}},
 	}
@@ -38,7 +38,7 @@ func BenchmarkPrepareMany(b *testing.B) {
 						return nil
 					}
 					memory := make([]float32, n*length)
-					return prepareRepeatedly(b, g, n, func(i int) allreduce.Request { return kind.request(memory, i, 1) })
+					return prepareRepeatedly(b, g, n, func(i int) allreduce.Request { return kind.request(memory, i) })
 				}, allreducetest.Timeout(time.Hour))
 			})
 		}

@@ -31,10 +31,10 @@ func DecodeJSON(text []byte, v any) error {
 }
 
 // checkKeys reads one valid value, and returns an error if one of its objects has a key twice. Package json would keep
-// only the last.
+// only the last. Keys that differ in case count as different, because they may be the names in a map.
 func checkKeys(decoder *json.Decoder) error {
 	opening, err := decoder.Token()
-	if _, hasElements := opening.(json.Delim); !hasElements {
+	if _, isContainer := opening.(json.Delim); !isContainer {
 		return err
 	}
 

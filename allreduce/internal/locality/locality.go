@@ -69,8 +69,8 @@ func CheckPlace(place string) error {
 	return nil
 }
 
-// knownLevel matches a level that affects the choice of algorithms, also with capitals or a colon. Ringo would take
-// those spellings for other levels or for names.
+// knownLevel matches a level that affects the choice of algorithms, also if it is misspelled. Ringo takes Zone=a for
+// another level than zone, and zone:a for the name of a node.
 var knownLevel = regexp.MustCompile(`(?i)(?:^|/)((region|zone|core|block|rack|node)[=:])`)
 
 // checkMeaning returns an error if a valid value of RINGO_PLACE is unlikely to mean what the user intends.

@@ -430,8 +430,8 @@ func (r *dialRounds) collectResults(ctx context.Context) (*client, error) {
 func (r *dialRounds) timeoutError(ctx context.Context) error {
 	kind := r.history.kind()
 	problem := "no store at"
-	if kind == ErrDenied {
-		problem = "denied by the store at"
+	if kind != ErrUnreachable {
+		problem = "cannot use the store at"
 	}
 
 	elapsed := time.Since(r.history.start).Round(time.Millisecond)

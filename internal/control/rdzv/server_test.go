@@ -102,7 +102,7 @@ func TestWrongTokenUntilDeadline(t *testing.T) {
 
 	err := rounds.timeoutError(expired)
 	assert.ErrorIs(t, err, ErrDenied)
-	assert.ErrorContains(t, err, "denied by the store at "+s.Addr())
+	assert.ErrorContains(t, err, "cannot use the store at "+s.Addr())
 }
 
 func TestWrongToken(t *testing.T) {

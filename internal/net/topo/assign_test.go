@@ -11,9 +11,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/test/resave"
-
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 )
 
 // fixture loads a topology. The files are written by hand and have 8 GPUs and 8 NICs of 400 Gbit/s. The

@@ -47,8 +47,6 @@ func Load(path string) (*Profile, error) {
 	return Parse(data)
 }
 
-const howToCreate = "create a profile with arbench tune"
-
 // Parse decodes and validates the JSON form of a Profile. It rejects unknown keys, because a misspelled cost would
 // count as zero.
 func Parse(b []byte) (*Profile, error) {
@@ -59,13 +57,13 @@ func Parse(b []byte) (*Profile, error) {
 
 	var p Profile
 	if err := input.DecodeJSON(b, &p); err != nil {
-		return nil, fmt.Errorf("parse profile: %w; %s", err, howToCreate)
+		return nil, fmt.Errorf("not a profile that this release's arbench tune writes: %w", err)
 	}
 	p.Version = tuner.ProfileVersion
 
 	empty := Profile{Costs: Costs{Version: p.Version, Name: p.Name}}
 	if p == empty {
-		return nil, errors.New("parse profile: the file has no costs; " + howToCreate)
+		return nil, errors.New("parse profile: the file has no costs; create a profile with arbench tune")
 	}
 	return &p, p.Validate()
 }

@@ -28,7 +28,7 @@ func TestStoredProfile(t *testing.T) {
 func TestOtherFileIsNoProfile(t *testing.T) {
 	for _, text := range []string{`{}`, `{"schema_version": 2}`, `{"version": 1, "name": "train", "ranks": 8}`} {
 		_, err := calibration.Parse([]byte(text))
-		assert.ErrorContains(t, err, "create a profile with arbench tune", text)
+		assert.ErrorContains(t, err, "arbench tune", text)
 	}
 }
 
