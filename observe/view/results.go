@@ -43,6 +43,9 @@ type measurement struct {
 	AlgBW *float64 `json:"alg_bw"` // nil if it is not defined
 	BusBW *float64 `json:"bus_bw"` // likewise
 	Wrong *int64   `json:"nwrong"` // nil if the file has no count
+
+	// Separate marks the in-place measurement of an operation that cannot run in place.
+	Separate bool `json:"separate_buffers,omitempty"`
 }
 
 func (r *results) hasSize(size int) bool {
@@ -89,7 +92,7 @@ func newSeries(samples []sample) []*series {
 // program that calls [Attach] does not link the benchmark.
 type benchmarkFile struct {
 	SchemaVersion int `json:"schema_version"`
-	Config        struct{ Algorithm string }
+	Config        struct{ Algorithm, Mode, Precision string }
 	Args          []string
 	Results       []benchmarkRow
 	Cycles        int
@@ -107,13 +110,31 @@ type benchmarkRow struct {
 	InPlace                            *measurement `json:"in_place"`
 }
 
+// label names the conditions under which row was measured.
+func (f *benchmarkFile) label(row *benchmarkRow) string {
+	label := fmt.Sprintf("%s, %s, %s", f.Config.Algorithm, plural.Count(row.Ranks, "rank"), row.Transport)
+	if row.Type != "none" {
+		label += ", " + row.Type
+	}
+	if row.Redop != "none" {
+		label += " " + row.Redop
+		if f.Config.Precision != "" {
+			label += ", " + f.Config.Precision
+		}
+	}
+	if f.Config.Mode == "latency" {
+		label += ", latency mode"
+	}
+	return label
+}
+
 // samples returns both halves of each row of each cycle.
 func (f *benchmarkFile) samples() []sample {
 	var samples []sample
 	firstCycle := f.Cycles - len(f.EarlierCycles)
 	for i, rows := range append(f.EarlierCycles, f.Results) {
 		for _, row := range rows {
-			label := fmt.Sprintf("%s, %d ranks, %s, %s %s", f.Config.Algorithm, row.Ranks, row.Transport, row.Type, row.Redop)
+			label := f.label(&row)
 			if f.Cycles > 1 {
 				label += fmt.Sprint(", cycle ", firstCycle+i)
 			}
@@ -131,7 +152,19 @@ func (f *benchmarkFile) samples() []sample {
 	return samples
 }
 
-// cyclesFlag matches the spellings of arbench -N. It is the only sign of cycles in a file that does not count them.
+// withoutInPlace returns the operations that have no in-place variant.
+func (f *benchmarkFile) withoutInPlace() []string {
+	var names []string
+	for _, row := range f.Results {
+		if row.InPlace != nil && row.InPlace.Separate && !slices.Contains(names, row.Collective) {
+			names = append(names, row.Collective)
+		}
+	}
+	return names
+}
+
+// cyclesFlag matches the spellings of arbench -N. It is the only sign of cycles in a file that counts none, either
+// because the run ended during its first cycle, or because an older arbench kept only the last.
 var cyclesFlag = regexp.MustCompile(`^(-N|--?run[-_]cycles)`)
 
 func (f *benchmarkFile) results() *results {
@@ -147,7 +180,11 @@ func (f *benchmarkFile) results() *results {
 		r.Notes = append(r.Notes, fmt.Sprintf("The file has only the last %d of %d cycles.", kept, f.Cycles))
 	}
 	if f.Cycles == 0 && slices.ContainsFunc(f.Args, cyclesFlag.MatchString) {
-		r.Notes = append(r.Notes, "The file has only the last cycle of -N.")
+		r.Notes = append(r.Notes, "The file has only one cycle of -N, which may be unfinished.")
+	}
+	if names := f.withoutInPlace(); len(names) > 0 {
+		r.Notes = append(r.Notes, "There is no in-place variant of "+strings.Join(names, ", ")+
+			", so the in-place figures also come from separate buffers.")
 	}
 	if len(f.Counters) > 0 {
 		r.Notes = append(r.Notes, "The network's error counters increased during the run; see network_counters in the file.")

@@ -40,7 +40,11 @@ func TestResultsKeepAllRows(t *testing.T) {
 			[]string{", cycle 8", ", cycle 9"},
 			[]string{"The file has only the last 2 of 9 cycles."},
 		},
-		{`"args": ["arbench", "-N", "3"], "results": [ROW]`, []string{""}, []string{"The file has only the last cycle of -N."}},
+		{
+			`"args": ["arbench", "-N", "0"], "results": [ROW]`,
+			[]string{""},
+			[]string{"The file has only one cycle of -N, which may be unfinished."},
+		},
 	} {
 		r := mustParseResults(t, `{"schema_version": 2, `+strings.ReplaceAll(test.keys, "ROW", row)+`}`)
 
@@ -52,6 +56,29 @@ func TestResultsKeepAllRows(t *testing.T) {
 		assert.Equal(t, test.labels, labels, test.keys)
 		assert.Equal(t, test.notes, r.Notes, test.keys)
 	}
+}
+
+func TestResultLabelsNameConditions(t *testing.T) {
+	for _, test := range []struct{ config, row, want string }{
+		{`"mode": "throughput"`, `"ranks": 2, "type": "int8", "redop": "max"`, "ring, 2 ranks, tcp, int8 max"},
+		{`"mode": "latency"`, `"ranks": 2, "type": "int8", "redop": "none"`, "ring, 2 ranks, tcp, int8, latency mode"},
+		{`"precision": "quantized"`, `"ranks": 2, "type": "float32", "redop": "sum"`, "ring, 2 ranks, tcp, float32 sum, quantized"},
+		{`"mode": "throughput"`, `"ranks": 1, "type": "none", "redop": "none"`, "ring, 1 rank, tcp"},
+	} {
+		r := mustParseResults(t, `{"schema_version": 2, "config": {"algorithm": "ring", `+test.config+`},
+			"results": [{"transport": "tcp", "in_place": {"time": 1}, `+test.row+`}]}`)
+		assert.Equal(t, test.want, r.Series[0].Label)
+	}
+}
+
+func TestResultsNameOperationsWithoutInPlace(t *testing.T) {
+	r := mustParseResults(t, `{"schema_version": 2, "results": [
+		{"collective": "allreduce", "in_place": {"time": 1}},
+		{"collective": "alltoall", "size": 8, "in_place": {"time": 1, "separate_buffers": true}},
+		{"collective": "alltoall", "size": 16, "in_place": {"time": 1, "separate_buffers": true}}]}`)
+
+	want := "There is no in-place variant of alltoall, so the in-place figures also come from separate buffers."
+	assert.Equal(t, []string{want}, r.Notes)
 }
 
 func TestResultsHaveErrors(t *testing.T) {
