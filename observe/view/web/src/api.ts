@@ -194,14 +194,23 @@ export async function run(r: RunRequest, signal: AbortSignal, onProgress: (p: Pr
   }
 }
 
-/** Opens files. Those written by ranks form one trace. */
-export async function openFiles(files: File[]) {
+/**
+ * Opens files. Those written by ranks form one trace. It fails if it can open none of the files, and otherwise
+ * returns the errors of the rest.
+ */
+export async function openFiles(files: File[]): Promise<string[]> {
   const ofRanks = files.filter((f) => f.name.endsWith(".ringo.json"));
-  for (const file of files.filter((f) => !ofRanks.includes(f)))
-    await post(`open/${encodeURIComponent(file.name)}`, file);
-  if (ofRanks.length === 0) return;
+  const uploads: [path: string, body: BodyInit][] = files
+    .filter((f) => !ofRanks.includes(f))
+    .map((f) => [`open/${encodeURIComponent(f.name)}`, f]);
+  if (ofRanks.length > 0) {
+    const form = new FormData();
+    for (const file of ofRanks) form.append("file", file);
+    uploads.push([`records/${encodeURIComponent(ofRanks[0].name)}`, form]);
+  }
 
-  const form = new FormData();
-  for (const file of ofRanks) form.append("file", file);
-  await post(`records/${encodeURIComponent(ofRanks[0].name)}`, form);
+  const errors: string[] = [];
+  for (const [path, body] of uploads) await post(path, body).catch((e: Error) => errors.push(e.message));
+  if (errors.length > 0 && errors.length === uploads.length) throw new Error([...new Set(errors)].join("; "));
+  return errors;
 }

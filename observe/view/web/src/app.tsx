@@ -108,6 +108,14 @@ function App() {
       fail(e as Error);
     }
   }
+
+  // A file that cannot be opened must not hide the others that were chosen with it.
+  const [refusals, setRefusals] = useState<string[]>([]);
+  function open(files: File[]) {
+    setRefusals([]);
+    show(openFiles(files).then(setRefusals));
+  }
+
   useLayoutEffect(() => {
     session.refresh().then((state) => {
       if (!tabsOf(state).includes(location.hash.slice(1))) location.replace(`#${defaultTab(state)}`);
@@ -132,7 +140,7 @@ function App() {
               Snapshot
             </button>
           )}
-          {!exported && <OpenButton onOpen={(files) => show(openFiles(files))} />}
+          {!exported && <OpenButton onOpen={open} />}
           {!exported && (
             <a class="button" href={url("export")} download>
               Export
@@ -146,6 +154,9 @@ function App() {
       <main class="stack">
         {!reached && <p role="alert">{unreachable}</p>}
         <Alert text={status.error} />
+        {refusals.map((text) => (
+          <Alert text={text} />
+        ))}
         {status.busy && <Pending />}
         {tab && <Views tab={tab} session={session} />}
       </main>

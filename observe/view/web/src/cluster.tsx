@@ -1,7 +1,7 @@
 import { useMemo, useState } from "preact/hooks";
 import { exported, type Cluster, type Job } from "./api";
 import { Canvas, type Point } from "./canvas";
-import { Card, Pending } from "./controls";
+import { Card, Notes, Pending } from "./controls";
 import { bytes, clamp, count, percent, seconds } from "./format";
 import { Gantt, ganttHeight } from "./gantt";
 import { useKeys, useResource } from "./hooks";
@@ -29,6 +29,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
     const means = `mean JCT ${seconds(meanJCT)}, wait ${seconds(meanWait)}, total wait ${seconds(meanTotalWait)}`;
     return (
       <Card title={policy} note={`${means}; utilization ${percent(utilization)}`}>
+        <Notes texts={notesOf(jobs)} />
         <Canvas
           label={`GPUs and queue under ${policy}`}
           height={ganttHeight}
@@ -63,6 +64,17 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
   );
 }
 
+const isComplete = (job: Job) => job.slowdown > 0;
+
+/** Says which jobs the means leave out. A policy that completes only the short jobs would otherwise look best. */
+function notesOf(jobs: Job[]): string[] {
+  const completed = jobs.filter(isComplete).length;
+  if (completed === jobs.length) return [];
+  return [
+    `Only ${completed} of ${count(jobs.length, "submitted job")} completed. The means leave out the others.`,
+  ];
+}
+
 const titleOf = (job: Job) =>
   [`Job ${job.name}`, count(job.gpus, "GPU"), job.model].filter(Boolean).join(", ");
 const total = (intervals: { start: number; end: number }[]) =>
@@ -80,7 +92,10 @@ function JobDetails({ chart, job }: { chart: Gantt; job: Job }) {
       <h3>{titleOf(job)}</h3>
       <dl>
         <dt>Wait</dt>
-        <dd>{seconds(job.wait)} before the first start</dd>
+        <dd>
+          {seconds(job.wait)}
+          {allocations.length > 0 ? " before the first start" : ", and it never started"}
+        </dd>
         <dt>Total wait</dt>
         <dd>
           {seconds(job.totalWait)}, also after preemptions
@@ -93,7 +108,7 @@ function JobDetails({ chart, job }: { chart: Gantt; job: Job }) {
         </dd>
         <dt>Network</dt>
         <dd>
-          {job.slowdown > 0
+          {isComplete(job)
             ? `${percent(job.slowdown - 1)} more GPU time than with the ideal placement`
             : "unknown, because the job did not complete"}
           {job.bytes > 0 && job.gpus > 1 && `; AllReduce of ${bytes(job.bytes)} per step`}

@@ -90,7 +90,11 @@ function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
         {...zoom.gestures}
       />
       <small>
-        The share beside a row covers the whole time since Join, as in <code>ringo status</code>.
+        {source.shares && (
+          <>
+            The share beside a row covers the whole time since Join, as in <code>ringo status</code>.
+          </>
+        )}
         {present.has("transferring or waiting") &&
           " For some collectives, the records have only the longest wait, and the rest of the call may include others."}
       </small>

@@ -86,7 +86,10 @@ function Measurements({ sources, collectives }: { sources: Source[]; collectives
           hidden={hidden}
           onToggle={(label) => setHidden({ ...hidden, [label]: !hidden[label] })}
         />
-        <small>Percentiles, CPU times, stages and the errors of quantized sums are only in the file.</small>
+        <small>
+          The algorithms that auto selected, the passes of --repeats, percentiles, CPU times, stages and the
+          errors of quantized sums are only in the file.
+        </small>
       </Card>
     </>
   );

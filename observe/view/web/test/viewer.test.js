@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { mkdirSync, readdirSync, readFileSync, rmSync, truncateSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { after, afterEach, test } from "node:test";
 import { choose, openBrowser, out, serve, startJob } from "./harness.js";
 
@@ -239,6 +239,7 @@ test("shows and zooms the timeline", async () => {
   await see("Sensitivity");
   assert.match(await selectedOperation(), /allreduce ring, 4 MiB/);
   assert.ok((await page.locator(".heat td[title]").count()) > 0);
+  assert.equal(await page.getByText("The share beside a row").count(), 0, "a run has no shares");
   const whole = await picture();
   await press("+");
   assert.notEqual(await picture({ mayBeBlank: true }), whole);
@@ -306,10 +307,16 @@ test("keeps files that have the same name", async () => {
   await screenshots("sizes");
 });
 
-test("reports a malformed file", async () => {
+test("reports a malformed file, and opens those that were chosen with it", async () => {
   const logged = page.waitForEvent("console");
-  await upload({ name: "bad.json", mimeType: "application/json", buffer: Buffer.from('{"group":') });
+  const good = readFileSync(`${out}/a/result.json`);
+  const contents = { "before.json": good, "bad.json": Buffer.from('{"group":'), "<b>after.json": good };
+  await upload(
+    Object.entries(contents).map(([name, buffer]) => ({ name, mimeType: "application/json", buffer })),
+  );
   await see("bad.json is neither a trace");
+  await see("before.json: auto, 3 ranks");
+  await see("<b>after.json: auto, 3 ranks");
   await logged;
   assert.match(problems.pop(), /status of 400/);
 });
@@ -342,6 +349,7 @@ test("shows arbench's figures for every operation", async () => {
 
   await openExport("arbench", "all.json");
   assert.deepEqual(await optionsOf("Collective"), operations);
+  await see(/no in-place variant of .*alltoall.*pingpong/);
   for (const operation of operations) {
     await choose(page, "Collective", operation);
     await settle();
@@ -389,6 +397,7 @@ test("agrees with ringo status about a trace", async () => {
     assert.ok(shown.includes(oneLine(line.replace(/^- /, ""))), line);
 
   // The label of a row is the share of the command. No wait is painted as transferring.
+  await see("The share beside a row");
   const { processes } = JSON.parse(outputOf("ringo", "status late --json"));
   const labels = processes.map((p) => `waits ${Math.round(100 * p.time.waiting)}%`);
   assert.deepEqual(
@@ -445,6 +454,8 @@ test("shows the waits of ringsim run", async () => {
   outputOf("ringsim", `run ${workload} --jobs jobs.csv --summary summary.json`);
   await openExport("ringsim", workload);
 
+  assert.equal(await page.getByRole("note").count(), 0, "all jobs complete");
+
   const summary = readJSON("summary.json");
   const [, wait, totalWait] = (await page.locator("h2 small").textContent()).split(", ");
   assertFigure(wait, summary.avg_wait_s, 3, "mean wait");
@@ -471,6 +482,18 @@ test("shows the waits of ringsim run", async () => {
     const contrast = await lowestContrast();
     assert.ok(Number.isFinite(contrast) && contrast >= 4.5, `${theme} theme: the contrast is ${contrast}`);
   }
+});
+
+test("says which jobs the means of a simulation leave out", async () => {
+  writeFileSync(`${out}/cut.csv`, "job_id,submit_s,duration_s,gpus\nlong,0,7200,8\n<b>short,60,600,8\n");
+  await openExport("ringsim", "--cluster 2x4 --trace cut.csv --policy fifo,srtf --until 30m");
+  await see("Only 0 of 2 submitted jobs completed.");
+  await see("Only 1 of 2 submitted jobs completed.");
+
+  await page.getByLabel("Job").fill("<b>short");
+  await see("Job <b>short, 8 GPUs");
+  await see("29 min, and it never started");
+  await see("0 s before the first start");
 });
 
 test("explains a job under two policies", async (t) => {
