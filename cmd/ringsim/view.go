@@ -74,6 +74,7 @@ func (o *viewOptions) load(ctx context.Context, v *view.Viewer) error {
 			}
 		}
 	}
+	v.Cluster.Notes = notes.Lines()
 	return nil
 }
 

@@ -7,6 +7,8 @@ type Cluster struct {
 	// Nodes lists the nodes. GPUs are numbered from 0 in this order.
 	Nodes     []Node     `json:"nodes"`
 	Schedules []Schedule `json:"schedules"`
+	// Notes lists the assumptions and caveats of the simulations.
+	Notes []string `json:"notes,omitempty"`
 	// Explain returns the scheduler's log for the named job in Schedules[schedule]. It is required, and
 	// must be safe for concurrent use.
 	Explain func(ctx context.Context, schedule int, job string) (string, error) `json:"-"`

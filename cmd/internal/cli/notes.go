@@ -24,6 +24,14 @@ type note struct {
 	printed       bool
 }
 
+func (l note) String() string {
+	text := l.before + strings.Join(l.items, ", ") + l.after
+	if strings.HasPrefix(text, "warning: ") {
+		return text
+	}
+	return "note: " + text
+}
+
 // Add adds a line, unless it is there already.
 func (n *Notes) Add(line string) { n.AddItem(line, "", "") }
 
@@ -62,11 +70,17 @@ func (n *Notes) Flush(w io.Writer) {
 			continue
 		}
 		n.lines[i].printed = true
-
-		text := l.before + strings.Join(l.items, ", ") + l.after
-		if !strings.HasPrefix(text, "warning: ") {
-			text = "note: " + text
-		}
-		fmt.Fprintln(w, wrap.Line(text, "  ", Width(w)))
+		fmt.Fprintln(w, wrap.Line(l.String(), "  ", Width(w)))
 	}
+}
+
+// Lines returns all lines, whether or not they have been printed.
+func (n *Notes) Lines() (lines []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	for _, l := range n.lines {
+		lines = append(lines, l.String())
+	}
+	return lines
 }

@@ -89,7 +89,7 @@ export type Update = { cell: number; inputs: [lo: number, hi: number][]; final: 
 export type RunRequest = PlanKey & { bytes: number; type: string; transport: string };
 export type Progress = { line: string; done: number };
 
-export type Cluster = { nodes: { name: string; gpus: number }[]; schedules: Schedule[] };
+export type Cluster = { nodes: { name: string; gpus: number }[]; schedules: Schedule[]; notes?: string[] };
 export type Schedule = {
   policy: string;
   end: number;

@@ -60,6 +60,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
         <ZoomButtons zoom={zoom} />
       </div>
       <div class="columns">{charts.map(side)}</div>
+      <Notes texts={cluster.notes} />
     </>
   );
 }

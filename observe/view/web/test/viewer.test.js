@@ -489,6 +489,7 @@ test("says which jobs the means of a simulation leave out", async () => {
   await openExport("ringsim", "--cluster 2x4 --trace cut.csv --policy fifo,srtf --until 30m");
   await see("Only 0 of 2 submitted jobs completed.");
   await see("Only 1 of 2 submitted jobs completed.");
+  await see("warning: --until leaves jobs unfinished");
 
   await page.getByLabel("Job").fill("<b>short");
   await see("Job <b>short, 8 GPUs");
