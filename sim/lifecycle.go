@@ -226,6 +226,7 @@ func (s *simulation) end(j *JobState, at Time, timedOut bool) {
 func (s *simulation) cancel(j *JobState) {
 	s.publish(Event{Type: "cancel", Job: j, GPUs: j.Alloc})
 	s.result.Canceled++
+	s.result.addIncomplete(j, s.now)
 	if i, unseen := slices.BinarySearchFunc(s.arrived, j, bySubmission); unseen {
 		s.arrived = slices.Delete(s.arrived, i, i+1)
 	}

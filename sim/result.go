@@ -29,8 +29,12 @@ func (jr *JobResult) Wait() Time { return jr.Start - jr.Submit }
 // Result is the output of a simulation.
 type Result struct {
 	// Jobs lists the jobs that completed or timed out, sorted by ID.
-	Jobs     []JobResult
-	Canceled int // number of canceled jobs
+	Jobs []JobResult
+	// Incomplete lists the other submitted jobs, sorted by ID. Their End is the time at which they were
+	// canceled or the simulation stopped, and so is the Start of those that never started. Only Job, Start, End
+	// and GPUTime are set.
+	Incomplete []JobResult
+	Canceled   int // number of canceled jobs
 	// RedoneGPUSeconds is the work lost to failures, as GPU time with ideal placements.
 	RedoneGPUSeconds float64
 	GPUs             int // cluster size
@@ -67,10 +71,25 @@ func (r *Result) add(s *simulation, j *JobState, end Time, timedOut bool) {
 	r.Jobs = append(r.Jobs, jr)
 }
 
+// addIncomplete records the usage of j, which will not complete and has not been retired yet.
+func (r *Result) addIncomplete(j *JobState, now Time) {
+	jr := JobResult{Job: j.Job, Start: j.Started, End: now, GPUTime: j.GPUTime()}
+	if hasStarted := j.Started >= 0; !hasStarted {
+		jr.Start = now
+	}
+	r.Incomplete = append(r.Incomplete, jr)
+}
+
 // finish completes r when the simulation stops.
 func (r *Result) finish(s *simulation) {
 	r.End = s.now
-	slices.SortFunc(r.Jobs, func(a, b JobResult) int { return a.ID - b.ID })
+	for _, j := range s.jobs {
+		r.addIncomplete(j, s.now)
+	}
+
+	byID := func(a, b JobResult) int { return a.ID - b.ID }
+	slices.SortFunc(r.Jobs, byID)
+	slices.SortFunc(r.Incomplete, byID)
 }
 
 // Summary holds the aggregate metrics of a simulation. Times are in seconds.

@@ -4,10 +4,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/workload"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
 // runOnNode simulates up to two jobs of one hour on a node with 2 GPUs, 8 CPUs and 16 GB. Job i gets
@@ -33,6 +34,18 @@ func TestUntil(t *testing.T) {
 	require.NoError(t, err)
 	assert.InDelta(t, 60, result.GPUSeconds, 1e-9)
 	assert.InDelta(t, 0.5, result.Summary().Utilization, 1e-9) // one of two GPUs
+}
+
+// One job occupies a GPU throughout. The other joins it at minute 10, and is canceled at minute 20.
+func TestWindowCountsIncompleteJobs(t *testing.T) {
+	c := sim.Config{Until: 30 * time.Minute, Changes: []sim.Change{{At: 20 * time.Minute, Job: "b", Cancel: true}}}
+	result, err := runOnNode(t, c, &sim.Job{}, &sim.Job{Name: "b", Submit: 10 * time.Minute})
+	require.NoError(t, err)
+
+	require.Len(t, result.Incomplete, 2)
+	assert.Equal(t, 30*time.Minute, result.Incomplete[0].GPUTime)
+	assert.Equal(t, 10*time.Minute, result.Incomplete[1].GPUTime)
+	assert.InDelta(t, 0.5, result.SummaryOf(sim.SteadyState).Utilization, 1e-9, "from minute 2 to minute 9")
 }
 
 // TestLostWork checks that a job resumes from its last checkpoint with a new time limit. It also lists

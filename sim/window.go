@@ -17,12 +17,15 @@ var (
 	SteadyState = Window{From: 0.2, To: 0.9}
 )
 
+// submitted returns all jobs that were submitted, whether or not they have completed.
+func (r *Result) submitted() []JobResult { return slices.Concat(r.Jobs, r.Incomplete) }
+
 // bounds returns the period that w stands for. r must have jobs.
 func (r *Result) bounds(w Window) period {
 	first, last := Never, Time(0)
-	for i := range r.Jobs {
-		first = min(first, r.Jobs[i].Submit)
-		last = max(last, r.Jobs[i].Submit)
+	for _, j := range r.submitted() {
+		first = min(first, j.Submit)
+		last = max(last, j.Submit)
 	}
 
 	length := float64(last - first)
@@ -33,10 +36,10 @@ func (r *Result) bounds(w Window) period {
 }
 
 // SummaryOf is like [Result.Summary], but covers only the jobs submitted within w. Utilization is the
-// mean over the window, with each job's GPU time spread evenly from its first start to its end.
-// Makespan, Canceled, Redone and Unstable describe the whole run.
+// mean over the window, with each job's GPU time spread evenly from its first start to its end. It includes
+// the incomplete jobs. Makespan, Canceled, Redone and Unstable describe the whole run.
 func (r *Result) SummaryOf(w Window) Summary {
-	if w == WholeRun || len(r.Jobs) == 0 {
+	if w == WholeRun || len(r.Jobs)+len(r.Incomplete) == 0 {
 		return r.Summary()
 	}
 
@@ -74,7 +77,7 @@ func (r *Result) submittedWithin(p period) *Result {
 // utilizationWithin returns the fraction of the GPU time within p that any job used.
 func (r *Result) utilizationWithin(p period) float64 {
 	used := 0.0
-	for _, j := range r.Jobs {
+	for _, j := range r.submitted() {
 		started := period{from: j.Start, to: j.End}
 		used += j.GPUTime.Seconds() * started.fractionWithin(p)
 	}

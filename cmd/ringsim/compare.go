@@ -278,9 +278,5 @@ func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, err
 	if err := s.measure(result); err != nil {
 		return nil, err
 	}
-
-	if sc.until > 0 && len(result.Jobs)+result.Canceled < len(s.jobs) {
-		notes.Add("warning: --until leaves jobs unfinished; each row covers only the jobs that it completed, so the times are not comparable")
-	}
 	return &s.report, nil
 }

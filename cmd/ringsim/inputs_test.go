@@ -93,6 +93,7 @@ func TestInputsWithoutEffect(t *testing.T) {
 			"ignoring --seed", "jobs' models", "jobs' step_s", "jobs' checkpoint_s", "jobs' switch_wait_s", "not model topology/block",
 		},
 		"run --trace jobs.csv --model vgg16 --hints place --placement spread": {"--placement applies only"},
+		"run --trace jobs.csv --until 90s":                                    {"--until leaves jobs unfinished"},
 		"compare --trace jobs.csv --policy fifo --until 90s":                  {"--until leaves jobs unfinished"},
 		"run --trace jobs.csv --model vgg16 --hints wait --cost none":         {"plans as with --cost ring", "(--gbit)"},
 		"run --trace idle.csv --model mixed --policy runai,weights=eve:2":     {"--model mixed replaces", `ignoring user "eve"`},

@@ -213,19 +213,15 @@ func summarize(w io.Writer, r *report.Run, jobs int) error {
 		ended = fmt.Sprintf("%d of %d", r.Jobs, jobs)
 	}
 
-	_, err := fmt.Fprintf(w, `%s jobs completed in %v, policy %s, placement %s
-job completion time  mean %v, median %v, p95 %v
-wait                 mean %v (the queueing delay before the first start)
-total wait           mean %v (also after preemptions)
-GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)
-preemptions          %d
-`,
-		ended, wholeSeconds(r.Makespan), r.Policy, r.Placement,
-		wholeSeconds(r.AvgJCT), wholeSeconds(r.MedianJCT), wholeSeconds(r.P95JCT),
-		wholeSeconds(r.AvgWait),
-		wholeSeconds(r.AvgTotalWait),
-		100*r.Utilization, 100*r.LostToNetwork,
-		r.Preemptions)
+	fmt.Fprintf(w, "%s jobs completed in %v, policy %s, placement %s\n", ended, wholeSeconds(r.Makespan), r.Policy, r.Placement)
+	if r.Jobs > 0 {
+		fmt.Fprintf(w, "job completion time  mean %v, median %v, p95 %v\n",
+			wholeSeconds(r.AvgJCT), wholeSeconds(r.MedianJCT), wholeSeconds(r.P95JCT))
+		fmt.Fprintf(w, "wait                 mean %v (the queueing delay before the first start)\n", wholeSeconds(r.AvgWait))
+		fmt.Fprintf(w, "total wait           mean %v (also after preemptions)\n", wholeSeconds(r.AvgTotalWait))
+	}
+	fmt.Fprintf(w, "GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)\n", 100*r.Utilization, 100*r.LostToNetwork)
+	_, err := fmt.Fprintf(w, "preemptions          %d\n", r.Preemptions)
 	return err
 }
 

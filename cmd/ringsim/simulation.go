@@ -72,6 +72,11 @@ func (s *simulation) runWithProgress(ctx context.Context) (*sim.Result, error) {
 // measure fills in the summary of the jobs in the measurement window.
 func (s *simulation) measure(result *sim.Result) error {
 	s.report.Summary = result.SummaryOf(s.report.Window)
+	if len(result.Jobs)+result.Canceled < len(s.jobs) && s.Until > 0 {
+		notes.Add("warning: --until leaves jobs unfinished; the times cover only the completed jobs, " +
+			"so they are not comparable between policies")
+		return nil
+	}
 	if s.report.Jobs == 0 && len(result.Jobs) > 0 {
 		return errors.New("no job was submitted in the measurement window; use more jobs or --window 0:100")
 	}
