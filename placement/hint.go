@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -286,6 +287,7 @@ func (h *Hint) describeCommunication(j *Job, seconds float64) string {
 
 // ParseHint decodes and validates a JSON-encoded Hint. It rejects a version above [Version].
 func ParseHint(b []byte) (*Hint, error) {
+	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("placement: hint", b, Version); err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 	"github.com/ringo-ccl/ringo/placement"
 )
@@ -54,4 +55,12 @@ func checkStored[T any](t *testing.T, parse func([]byte) (T, error), stored, cur
 
 	_, err = parse(storedtest.Edit(t, stored, `"version": 1,`, `"version": -1,`))
 	assert.ErrorContains(t, err, "has version -1")
+}
+
+func TestResavedJobAndHint(t *testing.T) {
+	resave.Check(t, string(storedtest.Read(t, "job-1.json")), placement.ParseJob)
+	resave.Check(t, string(storedtest.Read(t, "hint-1.json")), placement.ParseHint)
+
+	_, err := placement.ParseJob([]byte("\uFEFF" + `{"version": 2}`))
+	assert.ErrorContains(t, err, storedtest.Newer(2))
 }

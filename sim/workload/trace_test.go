@@ -322,3 +322,8 @@ func TestTooManyLines(t *testing.T) {
 	_, err := Read(strings.NewReader(ringoHeader+strings.Repeat("\n", maxLines+1)), "")
 	assert.ErrorIs(t, err, input.ErrTooLarge)
 }
+
+func TestResavedThroughputs(t *testing.T) {
+	const table = "{\n\"v100\": {\n\"('LM (batch size 5)', 1)\": {\"null\": 2.5}\n}\n}\n"
+	resave.Check(t, table, func(text []byte) (throughputTable, error) { return readThroughputs(bytes.NewReader(text)) })
+}
