@@ -454,7 +454,10 @@ test("shows the waits of ringsim run", async () => {
   outputOf("ringsim", `run ${workload} --jobs jobs.csv --summary summary.json`);
   await openExport("ringsim", workload);
 
-  assert.equal(await page.getByRole("note").count(), 0, "all jobs complete");
+  // All jobs complete, so the page has only the command's assumptions.
+  const notes = await page.getByRole("note").allTextContents();
+  assert.equal(notes.length, 3);
+  for (const note of notes) assert.match(note, /^note: assuming /);
 
   const summary = readJSON("summary.json");
   const [, wait, totalWait] = (await page.locator("h2 small").textContent()).split(", ");
