@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -49,6 +50,7 @@ func (j autoJob) start(cmd *exec.Cmd) *cmdtest.Process {
 
 func (j autoJob) startScenario(name string) *cmdtest.Process {
 	cmd := binary.Command(j.T)
+	cmd.Path = os.Args[0] // with the race detector, the command is not the test binary
 	cmd.Args[0] = "worker"
 	cmd.Env = append(cmd.Env, scenarioVariable+"="+name)
 	return j.start(cmd)
