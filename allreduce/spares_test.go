@@ -7,11 +7,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -95,6 +97,29 @@ func TestReplacementOfFinishedJob(t *testing.T) {
 		assert.Equal(t, 1, c.groups[2].Generation())
 		assert.Greater(t, c.groups[2].Fence(), fence)
 		assert.False(t, c.groups[2].Members()[2].Late)
+	})
+}
+
+// The join timeout is shorter than the interval at which the replacement looks for the end of the job.
+func TestReplacementWithShortTimeoutSeesJobFinish(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 2, cfg)
+		c.crash(1)
+		c.requireOn(c.shrink, 0)
+
+		replacement := c.cfg
+		replacement.Rank = 1
+		replacement.Store = c.store.Client()
+		replacement.JoinTimeout = 100 * time.Millisecond
+		result := make(chan error)
+		go func() {
+			_, err := allreduce.Join(membership.WaitWhileRunning(t.Context()), replacement)
+			result <- err
+		}()
+
+		<-time.After(3250 * time.Millisecond)
+		c.close()
+		assert.ErrorIs(t, <-result, allreduce.ErrFinished)
 	})
 }
 

@@ -186,7 +186,7 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 	for {
 		start := n.sys.now()
 		gen, err := n.Next(j.limited, nil)
-		standsBy := j.waitsForGroup(n, err) && a.sawGroupSince(start)
+		standsBy := j.waitsForGroup(n, err) && (a.sawGroupSince(start) || a.mayStillSeeGroup())
 		if err == nil {
 			if standsBy {
 				// Connecting gets the full join timeout, however much of it the wait has used.
@@ -451,6 +451,13 @@ func (a *applicant) probe(ctx context.Context, m *Member) error {
 // checks in standBy. It is also how long a process that finds a finished run waits to see whether a new run
 // is starting.
 const finishChecksPerTimeout = 5
+
+// mayStillSeeGroup reports whether the applicant saw a group so recently that standBy may not yet know what became of
+// it. A short join timeout could otherwise expire between two checks, or just before checkFinished decides.
+func (a *applicant) mayStillSeeGroup() bool {
+	const checks = 3 // until it notices the end, waits for a new run, and checks again
+	return a.sawGroupSince(a.sys.now().Add(-checks * CappedTimeout(a.ttl) / finishChecksPerTimeout))
+}
 
 // checkFinished returns ErrFinished if the applicant was started for the finished run that r describes. A
 // process with the launch rank of a lost member may be a late replacement, or the first process of a new run
