@@ -186,7 +186,7 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 	for {
 		start := n.sys.now()
 		gen, err := n.Next(j.limited, nil)
-		standsBy := j.waitsForGroup(n, err) && (a.sawGroupSince(start) || a.mayStillSeeGroup())
+		standsBy := j.waitsForGroup(n, err) && (a.sawGroupSince(start) || a.sawRunFinish())
 		if err == nil {
 			if standsBy {
 				// Connecting gets the full join timeout, however much of it the wait has used.
@@ -452,11 +452,15 @@ func (a *applicant) probe(ctx context.Context, m *Member) error {
 // is starting.
 const finishChecksPerTimeout = 5
 
-// mayStillSeeGroup reports whether the applicant saw a group so recently that standBy may not yet know what became of
-// it. A short join timeout could otherwise expire between two checks, or just before checkFinished decides.
-func (a *applicant) mayStillSeeGroup() bool {
-	const checks = 3 // until it notices the end, waits for a new run, and checks again
-	return a.sawGroupSince(a.sys.now().Add(-checks * CappedTimeout(a.ttl) / finishChecksPerTimeout))
+// sawRunFinish reports whether a run that the applicant has waited for has finished so recently that checkFinished may
+// not have decided yet. A short join timeout must not preempt that decision.
+func (a *applicant) sawRunFinish() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	const checks = 3 // one may pass before the end, one is the wait for a new run, and one is a margin
+	isRecent := a.sys.now().Sub(a.sawGroupAt) < checks*CappedTimeout(a.ttl)/finishChecksPerTimeout
+	return isRecent && a.m.public.record.value.Finished
 }
 
 // checkFinished returns ErrFinished if the applicant was started for the finished run that r describes. A
