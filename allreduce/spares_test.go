@@ -100,7 +100,8 @@ func TestReplacementOfFinishedJob(t *testing.T) {
 	})
 }
 
-// The join timeout is shorter than the interval at which the replacement looks for the end of the job.
+// A replacement checks every 2 s whether the job has finished. It must get ErrFinished even if its join timeout
+// is shorter than that interval.
 func TestReplacementWithShortTimeoutSeesJobFinish(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		c := newCluster(t, 2, cfg)

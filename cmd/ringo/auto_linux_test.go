@@ -49,8 +49,9 @@ func (j autoJob) start(cmd *exec.Cmd) *cmdtest.Process {
 }
 
 func (j autoJob) startScenario(name string) *cmdtest.Process {
+	// Only the test binary contains the scenarios. Under the race detector, binary is a separate build of ringo.
 	cmd := binary.Command(j.T)
-	cmd.Path = os.Args[0] // with the race detector, the command is not the test binary
+	cmd.Path = os.Args[0]
 	cmd.Args[0] = "worker"
 	cmd.Env = append(cmd.Env, scenarioVariable+"="+name)
 	return j.start(cmd)

@@ -282,7 +282,7 @@ func (a *applicant) standBy(ctx context.Context) error {
 		}
 
 		// An error of the store ends the wait of Next, and with it ctx.
-		interval, cancel := a.sys.withTimeout(ctx, CappedTimeout(a.ttl)/finishChecksPerTimeout)
+		interval, cancel := a.sys.withTimeout(ctx, a.checkInterval())
 		err = a.wait(interval, func() (bool, error) {
 			v := &a.m.public
 			started := !running && v.running() && !a.m.inRecord()
@@ -447,19 +447,22 @@ func (a *applicant) probe(ctx context.Context, m *Member) error {
 	return err
 }
 
-// finishChecksPerTimeout divides the capped peer timeout. The result, 2 s by default, is the interval of the
-// checks in standBy. It is also how long a process that finds a finished run waits to see whether a new run
-// is starting.
-const finishChecksPerTimeout = 5
+// checkInterval returns the time between the checks in standBy, which is 2 s by default. It is also how long a
+// process that finds a finished run waits to see whether a new run is starting.
+func (a *applicant) checkInterval() time.Duration {
+	const checksPerTimeout = 5
+	return CappedTimeout(a.ttl) / checksPerTimeout
+}
 
-// sawRunFinish reports whether a run that the applicant has waited for has finished so recently that checkFinished may
-// not have decided yet. A short join timeout must not preempt that decision.
+// sawRunFinish reports whether the run that the applicant was waiting for has just finished. Join then keeps
+// waiting past its timeout, so that checkFinished has the time to return ErrFinished.
 func (a *applicant) sawRunFinish() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	const checks = 3 // one may pass before the end, one is the wait for a new run, and one is a margin
-	isRecent := a.sys.now().Sub(a.sawGroupAt) < checks*CappedTimeout(a.ttl)/finishChecksPerTimeout
+	// The run may finish up to one interval after standBy last saw it, and checkFinished then waits for another
+	// interval. The third interval is a margin.
+	isRecent := a.sys.now().Sub(a.sawGroupAt) < 3*a.checkInterval()
 	return isRecent && a.m.public.record.value.Finished
 }
 
@@ -483,7 +486,7 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	if a.finishedSince.IsZero() {
 		a.finishedSince = now
 	}
-	if now.Sub(a.finishedSince) < CappedTimeout(a.ttl)/finishChecksPerTimeout {
+	if now.Sub(a.finishedSince) < a.checkInterval() {
 		return nil
 	}
 
