@@ -6,6 +6,7 @@
 #   make build                build only, for the system's Open MPI and (if found) MPICH
 #   make MPI="PREFIX ..."     install nothing and build for the MPI installations in these prefixes
 #   make build PYTORCH=PREFIX also build Gloo, for the PyTorch in PREFIX/include and PREFIX/lib
+#   make nccl                 build only the program for NCCL, which needs neither MPI nor CUDA to build
 #   make clean
 #
 # Each MPI installation yields a program mpi.NAME and a launcher mpiexec.NAME, where NAME is the
@@ -20,9 +21,9 @@ MICROMAMBA ?= $(shell command -v micromamba)
 CONDA      := $(abspath ../../.cache/tools)
 
 SYSTEM_MPI = openmpi $(if $(shell command -v mpicc.mpich),mpich)
-PROGRAMS = $(BIN)/yield.so $(BIN)/reno.so $(if $(PYTORCH),$(BIN)/gloo)
+PROGRAMS = $(BIN)/nccl $(BIN)/yield.so $(BIN)/reno.so $(if $(PYTORCH),$(BIN)/gloo)
 
-.PHONY: all build clean
+.PHONY: all build nccl clean
 ifdef MPI
 all: build
 else ifneq ($(MICROMAMBA),)
@@ -39,7 +40,7 @@ endif
 # $(call mpi,NAME,MPICC,MPIEXEC) builds for one installation. The variables override the compiler
 # recorded in mpicc, which a binary distribution may not include.
 define mpi
-	for p in mpi baidu nccl; do \
+	for p in mpi baidu; do \
 	  OMPI_CC="$(CC)" MPICH_CC="$(CC)" $2 $(CFLAGS) -o $(BIN)/$$p.$1 $$p.c $(LDLIBS) -lm -ldl || exit 1; \
 	done
 	printf '#!/bin/sh\nPATH="%s:$$PATH" exec "%s" "$$@"\n' $(dir $3) $3 >$(BIN)/mpiexec.$1
@@ -54,6 +55,14 @@ ifdef MPI
 else
 	$(foreach n,$(SYSTEM_MPI),$(call mpi,$n,mpicc.$n,$(shell command -v mpiexec.$n)))
 endif
+
+nccl: $(BIN)/nccl $(BIN)/reno.so
+
+# These are often copied to another machine, and no timed code of theirs gains from the CPU's features.
+$(BIN)/nccl $(BIN)/reno.so: OPT = -O2
+
+$(BIN)/nccl: nccl.c gpu.h protocol.h | $(BIN)
+	$(CC) $(CFLAGS) -o $@ $< -lm -ldl
 
 $(BIN):
 	mkdir -p $@
@@ -73,4 +82,4 @@ $(BIN)/%.so: %.c | $(BIN)
 	$(CC) $(CFLAGS) -shared -fPIC -o $@ $< -ldl
 
 clean:
-	rm -rf $(PROGRAMS) $(BIN)/gloo $(BIN)/include $(BIN)/mpi.* $(BIN)/baidu.* $(BIN)/nccl.* $(BIN)/mpiexec.*
+	rm -rf $(PROGRAMS) $(BIN)/gloo $(BIN)/include $(BIN)/mpi.* $(BIN)/baidu.* $(BIN)/mpiexec.*

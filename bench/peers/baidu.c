@@ -21,6 +21,7 @@
  *               copy, the allocations and the page faults
  */
 #include "gpu.h"
+#include "mpi_peer.h"
 
 static int in_place;
 static float *cached_scratch;
@@ -151,7 +152,7 @@ int main(int argc, char **argv) {
   struct options o = default_options();
   for (int i = 1; i < argc; i++) {
     if (!strcmp(argv[i], "--in-place")) in_place = 1;
-    else if (!strcmp(argv[i], "--gpu")) gpu_open(&p);
+    else if (!strcmp(argv[i], "--gpu")) gpu_open(&p, from_launcher("OMPI_COMM_WORLD_LOCAL_RANK"));
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
   mpi_start(&p, &argc, &argv);

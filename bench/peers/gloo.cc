@@ -166,8 +166,8 @@ int main(int argc, char **argv) {
   p.library = "gloo";
   p.config = "default";
   p.version = "Gloo of PyTorch " TORCH_VERSION;
-  p.rank = atoi(required_variable("OMPI_COMM_WORLD_RANK"));
-  p.size = atoi(required_variable("OMPI_COMM_WORLD_SIZE"));
+  p.rank = from_launcher("OMPI_COMM_WORLD_RANK");
+  p.size = from_launcher("OMPI_COMM_WORLD_SIZE");
   p.begin = begin;
   p.run = run;
   p.end = barrier;

@@ -1,11 +1,11 @@
 /*
- * GPU buffers for the MPI-based programs; AllReduce in latency mode only. The CUDA driver is loaded
+ * GPU buffers for the benchmark programs; AllReduce in latency mode only. The CUDA driver is loaded
  * at run time, so building needs no CUDA toolkit.
  */
 #ifndef PEERS_GPU_H
 #define PEERS_GPU_H
 
-#include "mpi_peer.h"
+#include "protocol.h"
 #include <dlfcn.h>
 
 /* The driver functions in use. Handles and device addresses are declared as pointers. */
@@ -59,35 +59,51 @@ static inline void cuda_check(int status, const char *call) {
 #define GPU_COPY(direction, to, from, bytes) \
   (CUDA(cuMemcpy##direction##Async_v2, to, from, bytes, gpu.stream), CUDA(cuStreamSynchronize, gpu.stream))
 
+static inline void *gpu_new_stream(void) {
+  enum { NON_BLOCKING = 1 };
+  void *stream;
+  CUDA(cuStreamCreate, &stream, NON_BLOCKING);
+  return stream;
+}
+
 static inline void *gpu_alloc(size_t bytes) {
   void *p;
   CUDA(cuMemAlloc_v2, &p, bytes ? bytes : 1);
   return p;
 }
 
-static inline void gpu_upload(const struct job *j) { GPU_COPY(HtoD, gpu.data, j->in, j->count * j->width); }
+/* Fills data with copies of a period. The GPU makes the copies, which is much faster than to upload them. */
+static inline void gpu_repeat(const struct job *j, char *data, const void *period) {
+  size_t bytes = j->count * j->width, filled = smaller(PERIOD * j->width, bytes);
+  GPU_COPY(HtoD, data, period, filled);
+  for (; filled < bytes; filled *= 2) GPU_COPY(DtoD, data + filled, data, smaller(filled, bytes - filled));
+}
 
-static inline void *gpu_download(const struct job *j, const void *result) {
+static inline void gpu_upload(const struct job *j, int index, const void *period) {
+  (void)index;
+  gpu_repeat(j, gpu.data, period);
+}
+
+static inline void *gpu_download(const struct job *j, int index, const void *result) {
+  (void)index;
   GPU_COPY(DtoH, j->out, result, j->count * j->width);
   return j->out;
 }
 
 /* Selects a GPU by local rank, as arbench does. MPI needs the context before it is initialized. */
-static inline void gpu_open(struct peer *p) {
-  enum { PCI_BUS = 33, PCI_DEVICE = 34, PCI_DOMAIN = 50, NON_BLOCKING = 1 };
+static inline void gpu_open(struct peer *p, int local_rank) {
+  enum { PCI_BUS = 33, PCI_DEVICE = 34, PCI_DOMAIN = 50 };
   static char address[32];
-  const char *local_rank = getenv("OMPI_COMM_WORLD_LOCAL_RANK");
-  if (!local_rank) fail("GPU buffers need Open MPI's mpiexec", NULL);
   void *library = open_library("libcuda.so.1"), *context;
   CUDA_FUNCTIONS(RESOLVE)
   int count, device, domain, bus, slot;
   CUDA(cuInit, 0);
   CUDA(cuDeviceGetCount, &count);
   if (!count) fail("no GPU found", NULL);
-  CUDA(cuDeviceGet, &device, atoi(local_rank) % count);
+  CUDA(cuDeviceGet, &device, local_rank % count);
   CUDA(cuDevicePrimaryCtxRetain, &context, device);
   CUDA(cuCtxSetCurrent, context);
-  CUDA(cuStreamCreate, &gpu.stream, NON_BLOCKING);
+  gpu.stream = gpu_new_stream();
   CUDA(cuDeviceGetAttribute, &domain, PCI_DOMAIN, device);
   CUDA(cuDeviceGetAttribute, &bus, PCI_BUS, device);
   CUDA(cuDeviceGetAttribute, &slot, PCI_DEVICE, device);
@@ -100,13 +116,5 @@ static inline void gpu_open(struct peer *p) {
 static inline void gpu_begin(const struct job *j) { gpu.data = gpu_alloc(j->count * j->width); }
 
 static inline void gpu_end(void) { CUDA(cuMemFree_v2, gpu.data); }
-
-/* Fails unless MPI accepts device addresses. Call it after mpi_start. */
-static inline void require_cuda_aware(void) {
-#if MPIX_CUDA_AWARE_SUPPORT
-  if (MPIX_Query_cuda_support()) return;
-#endif
-  fail("this MPI is not CUDA-aware", "build Open MPI --with-cuda, or set OMPI_MCA_opal_cuda_support=true");
-}
 
 #endif

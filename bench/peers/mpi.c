@@ -13,6 +13,7 @@
  * loop), which bypasses the implementation's own reduction kernels.
  */
 #include "gpu.h"
+#include "mpi_peer.h"
 
 #define WORLD MPI_COMM_WORLD
 
@@ -85,8 +86,8 @@ static void end(struct peer *p) {
 
 static void *run_on_gpu(struct peer *p, const struct job *j) {
   (void)p;
-  MPI_Allreduce(MPI_IN_PLACE, staged ? gpu_download(j, gpu.data) : gpu.data, (int)j->count, type, sum, WORLD);
-  if (staged) gpu_upload(j);
+  MPI_Allreduce(MPI_IN_PLACE, staged ? gpu_download(j, 0, gpu.data) : gpu.data, (int)j->count, type, sum, WORLD);
+  if (staged) GPU_COPY(HtoD, gpu.data, j->out, j->count * j->width);
   return gpu.data;
 }
 
@@ -197,7 +198,7 @@ int main(int argc, char **argv) {
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
   if (buckets < 1 || buckets > MAX_BUCKETS) fail("want --buckets of 1 to 64", NULL);
-  if (p.run == run_on_gpu) gpu_open(&p);
+  if (p.run == run_on_gpu) gpu_open(&p, from_launcher("OMPI_COMM_WORLD_LOCAL_RANK"));
   mpi_start(&p, &argc, &argv);
   if (p.gpu && !staged) require_cuda_aware();
   choose(o.element);

@@ -82,4 +82,12 @@ static void mpi_start(struct peer *p, int *argc, char ***argv) {
   p->combine = mpi_combine;
 }
 
+/* Fails unless MPI accepts device addresses. Call it after mpi_start. */
+static inline void require_cuda_aware(void) {
+#if MPIX_CUDA_AWARE_SUPPORT
+  if (MPIX_Query_cuda_support()) return;
+#endif
+  fail("this MPI is not CUDA-aware", "build Open MPI --with-cuda, or set OMPI_MCA_opal_cuda_support=true");
+}
+
 #endif

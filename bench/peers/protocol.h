@@ -88,14 +88,17 @@ struct job {
 struct peer {
   const char *library, *config, *version;
   int rank, size;
+  /* If set, rank is 0, and each call of this thread does the work of all ranks. Only for GPU buffers. */
+  int drives_all;
   /* the library's own buffer allocator; may be NULL */
   void *(*alloc)(size_t bytes);
   int (*free)(void *);
-  /* For GPU buffers, and NULL otherwise: the PCI address, and untimed copies of the input to the GPU
-     and of a result to the host. */
+  /* For GPU buffers, and NULL otherwise: the PCI address, and two untimed functions. upload fills
+     a buffer with copies of PERIOD elements, and download copies a result to the host. index counts the
+     ranks that this process drives. */
   const char *gpu;
-  void (*upload)(const struct job *);
-  void *(*download)(const struct job *, const void *result);
+  void (*upload)(const struct job *, int index, const void *period);
+  void *(*download)(const struct job *, int index, const void *result);
   /* untimed: per-buffer setup */
   void (*begin)(struct peer *, const struct job *);
   /* timed; returns a pointer to the result */
@@ -110,6 +113,8 @@ struct peer {
   /* in-place allreduce of timings and counts */
   void (*combine)(struct peer *, double *v, int n, enum combine how);
 };
+
+static inline int driven_ranks(const struct peer *p) { return p->drives_all ? p->size : 1; }
 
 static inline double now_us(void) {
   struct timespec t;
@@ -130,6 +135,13 @@ static inline void fail(const char *what, const char *detail) {
 
 /* Ensures that ranks exit if the launcher is killed, for example on a timeout. */
 static inline void die_with_parent(void) { prctl(PR_SET_PDEATHSIG, SIGKILL); }
+
+/* Returns the number in a variable that Open MPI's launcher sets, such as OMPI_COMM_WORLD_RANK. */
+static inline int from_launcher(const char *variable) {
+  const char *value = getenv(variable);
+  if (!value) fail(variable, "not set; start this program with arbench vs or Open MPI's mpiexec");
+  return atoi(value);
+}
 
 /* Binds this process to its entry of ARBENCH_CPUS, as in "0,8 1,9", if that is set. Call it before the
    library starts, so that its threads and memory are placed as under a launcher's binding. */
@@ -251,12 +263,18 @@ static inline void pattern(const struct peer *p, const struct job *j, char *to, 
   }
 }
 
-/* Writes this rank's input. */
-static inline void fill(const struct peer *p, const struct job *j) {
-  char period[PERIOD * 4];
-  pattern(p, j, period, p->rank, p->rank, 0, 1);
-  for (size_t i = 0; i < j->count; i += PERIOD)
-    memcpy((char *)j->in + i * j->width, period, smaller(PERIOD, j->count - i) * j->width);
+/* Writes the input of each rank that this process drives: scale times its pattern. */
+static inline void fill(const struct peer *p, const struct job *j, int scale) {
+  for (int index = 0; index < driven_ranks(p); index++) {
+    char period[PERIOD * 4];
+    pattern(p, j, period, p->rank + index, p->rank + index, 0, scale);
+    if (p->gpu) {
+      p->upload(j, index, period);
+      continue;
+    }
+    for (size_t i = 0; i < j->count; i += PERIOD)
+      memcpy((char *)j->in + i * j->width, period, smaller(PERIOD, j->count - i) * j->width);
+  }
 }
 
 /* Overwrites the input with copies of one small block. The block is short and the call indirect, because
@@ -310,6 +328,7 @@ static inline size_t count_wrong(const struct peer *p, struct job *j, const void
   int me = p->rank, last = p->size - 1, partner = me ^ 1;
   enum operation op = j->operation;
   size_t wrong = 0;
+  j->out_count = 0;
   if (me != 0 && (op == REDUCE || op == GATHER || op == GATHERV)) return 0;
   switch (op) {
   case BROADCAST: return expect(p, j, got, j->count, 0, 0, 0);
@@ -424,6 +443,7 @@ static struct {
 static inline uint64_t *barrier_word(int rank, int index) { return &common_barrier.words[rank * SLOT_WORDS + index]; }
 
 static inline void open_barrier(const struct peer *p) {
+  if (p->drives_all) return;
   common_barrier.words = map_shared("ARBENCH_BARRIER", (size_t)p->size * SLOT_WORDS);
   if (!common_barrier.words) return;
   common_barrier.spins = *barrier_word(p->rank, SPINS_WORD);
@@ -538,13 +558,14 @@ static inline int fit(double seconds, double us, int limit) {
 
 /* Runs once and returns the number of wrong elements on all ranks. It stores the time of the slowest rank in us. */
 static inline double verify(struct peer *p, struct job *j, double *us) {
-  fill(p, j);
-  if (p->gpu) p->upload(j);
+  fill(p, j, 1);
   synchronize(p);
   double start = now_us();
   void *result = p->run(p, j);
   *us = now_us() - start;
-  double wrong = (double)count_wrong(p, j, p->gpu ? p->download(j, result) : result);
+  double wrong = 0;
+  for (int index = 0; index < driven_ranks(p); index++)
+    wrong += (double)count_wrong(p, j, p->gpu ? p->download(j, index, result) : result);
   j->calls++;
   if (p->after_run) p->after_run(p);
   p->combine(p, &wrong, 1, COMBINE_SUM);
@@ -591,8 +612,9 @@ static inline struct result measure(struct peer *p, const struct options *o, enu
   struct job j = layout(p, o, op, bytes);
   p->begin(p, &j);
   double first, wrong = verify(p, &j, &first);
-  if (j.in == j.out && !rewrites(o, &j)) memset(j.in, 0, j.count * j.width); /* keeps repeated sums finite */
-  if (p->gpu) p->upload(&j);
+  /* Zeros keep repeated sums finite. */
+  if (p->gpu) fill(p, &j, 0);
+  else if (j.in == j.out && !rewrites(o, &j)) memset(j.in, 0, j.count * j.width);
   double *us = (double *)malloc(sizeof *us * (size_t)(o->iters > o->warmup ? o->iters : o->warmup));
   if (!us) fail("out of memory", NULL);
   int n = o->iters;
@@ -641,13 +663,13 @@ static inline void reply(int fd, struct result r, double before, double after) {
           r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu, before, after, r.first, r.slowest_warm_up);
 }
 
-/* Connects to control, which is "HOST PORT TOKEN", and identifies this rank. */
-static inline int connect_control(const struct peer *p, const char *control) {
+/* Connects to control, which is "HOST PORT TOKEN", and starts the first line with the token. */
+static inline int dial_control(const char *control) {
   char host[256], port[8], token[64];
   struct addrinfo hints, *addresses;
   memset(&hints, 0, sizeof hints);
   hints.ai_socktype = SOCK_STREAM;
-  if (sscanf(control, "%255s %7s %63s", host, port, token) != 3) fail("ARBENCH_CONTROL", "want HOST PORT TOKEN");
+  if (!control || sscanf(control, "%255s %7s %63s", host, port, token) != 3) fail("ARBENCH_CONTROL", "want HOST PORT TOKEN");
   if (getaddrinfo(host, port, &hints, &addresses)) fail("cannot resolve", host);
   int fd = -1;
   for (struct addrinfo *a = addresses; a && fd < 0; a = a->ai_next) {
@@ -656,9 +678,30 @@ static inline int connect_control(const struct peer *p, const char *control) {
   }
   freeaddrinfo(addresses);
   if (fd < 0) fail("cannot connect to arbench vs", host);
-  gethostname(host, sizeof host);
-  dprintf(fd, "%s %d %s %s %s\n", token, p->rank, host, p->gpu ? p->gpu : "host", p->version);
+  dprintf(fd, "%s ", token);
   return fd;
+}
+
+/* Connects to control and identifies this rank. */
+static inline int connect_control(const struct peer *p, const char *control) {
+  char host[256];
+  gethostname(host, sizeof host);
+  int fd = dial_control(control);
+  dprintf(fd, "%d %s %s %s\n", p->rank, host, p->gpu ? p->gpu : "host", p->version);
+  return fd;
+}
+
+/* Copies n bytes from rank 0 to the other ranks, by way of arbench vs. All ranks call it once, before serve. */
+static inline void relay(const struct peer *p, const char *control, unsigned char *bytes, size_t n) {
+  int fd = dial_control(control);
+  dprintf(fd, "relay ");
+  for (size_t i = 0; p->rank == 0 && i < n; i++) dprintf(fd, "%02x", bytes[i]);
+  dprintf(fd, "\n");
+
+  FILE *answer = fdopen(fd, "r");
+  for (size_t i = 0; i < n; i++)
+    if (fscanf(answer, "%2hhx", &bytes[i]) != 1) fail("relay from rank 0", "arbench vs has closed the connection");
+  fclose(answer);
 }
 
 /* Measures the sizes on the command line, then answers requests until the control socket closes. */

@@ -5,11 +5,52 @@ set -euo pipefail
 cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap '[ $? = 0 ] || cat "$work/out" || true; rm -rf "$work"' EXIT
-export LD_LIBRARY_PATH=$LD_LIBRARY_PATH:$work RINGO_TEST_CUDA_LEDGER=
+export LD_LIBRARY_PATH=$LD_LIBRARY_PATH:$work TMPDIR=$work RINGO_TEST_CUDA_LEDGER=
 
-mpicc.openmpi -shared -fPIC -o "$work/libnccl.so.2" testdata/fake.c -ldl
-make -s build BIN="$work" PROGRAMS= SYSTEM_MPI=openmpi OPT="-Werror -Itestdata" LDLIBS="-Wl,--no-as-needed $work/libnccl.so.2"
-versus() { arbench vs --peers "$work" --sizes 40004 --rounds 1 --limit 2m "$@" >"$work/out" 2>&1; }
+versus() { arbench vs --peers "$work" --sizes 40004 --rounds 1 --limit 2m --csv "$work/csv" "$@" >"$work/out" 2>&1; }
+
+# measured PATTERN... fails unless each pattern matches the start of a sample, from its transport on.
+measured() { for pattern; do grep -q "^1,$pattern" "$work/csv"; done; }
+
+# fails PATTERN FLAG... expects a comparison to fail, and its output to match.
+fails() {
+  if versus "${@:2}"; then return 1; fi
+  grep -m1 "$1" "$work/out"
+}
+
+# MPI's programs are built last, so that NCCL must do without them.
+gcc -Wall -Werror -shared -fPIC -o "$work/libnccl.so.2" testdata/fake_nccl.c -lm -ldl
+make -s nccl BIN="$work" OPT="-O2 -Werror"
+
+echo "== a GPU for each rank"
+versus nccl -t auto,tcp -n 3 -w 1
+measured auto,2,{ringo\,{un,}registered,nccl\,{default,registered}}, tcp,2,{ringo,nccl}
+if grep -e "^- shared GPU" -e "^- failed" "$work/out"; then exit 1; fi
+NCCL_FAKE_FAULT=init fails "start: .*ncclCommInitRank: invalid usage; injected fault" nccl -n 3 -w 1 --only default
+
+echo "== ranks that share a GPU"
+export RINGO_TEST_CUDA_GPUS=0
+versus nccl -np 2,8 -n 3 -w 1 -J "$work/json"
+measured auto,{2,8},{ringo\,{un,}registered,nccl\,{default,registered}},
+grep "^- shared GPU: .*NVLink" "$work/out"
+grep -q '"shared_gpu"' "$work/json"
+
+echo "== ranks that share a GPU and use TCP"
+versus nccl -t tcp -np 2,4 -n 3 -w 1
+measured tcp,{2,4},{ringo\,unregistered,nccl\,{default,sockets2x2,sockets4x2}},
+grep "^- TCP: .*encrypt" "$work/out"
+
+echo "== NCCL is too old or wrong, or one of its settings hangs"
+NCCL_FAKE_VERSION=22707 fails "NCCL 2.27.7: .* need NCCL 2.30" nccl -n 3 -w 1
+NCCL_FAKE_FAULT=wrong fails "nccl default, .* wrong elements" nccl -n 3 -w 1
+fails "openmpi needs a GPU for each rank" nccl,openmpi --device cuda
+NCCL_FAKE_FAULT=hang versus nccl -n 3 -w 1 --sizes 4,8,12 --memory unregistered --limit 5s
+measured auto,2,{ringo\,unregistered,nccl\,default},allreduce,{4,8,12},
+[ "$(grep -c "^- failed: .*nccl registered.*timed out" "$work/out")" = 2 ]
+unset RINGO_TEST_CUDA_GPUS
+
+mpicc.openmpi -shared -fPIC -o "$work/fake_mpi.so" testdata/fake_mpi.c -ldl
+make -s build BIN="$work" PROGRAMS= SYSTEM_MPI=openmpi OPT="-Werror -Itestdata" LDLIBS="-Wl,--no-as-needed $work/fake_mpi.so"
 
 # A host is a UTS namespace, which needs root. Open MPI starts it in place of ssh.
 layout=(-np 3) last_host=$(hostname)
@@ -27,15 +68,14 @@ fi
 export OMPI_MCA_pml=ob1 OMPI_MCA_btl=self,tcp OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_mpi_yield_when_idle=1
 
 echo "== the reference experiment with ${layout[*]}"
-versus --preset reference "${layout[@]}" --csv "$work/csv"
+versus --preset reference "${layout[@]}"
 for config in ringo,{un,}registered nccl,{default,registered} openmpi,staged cuda-openmpi,default baidu,{original,in-place}; do
   grep -q ",$config,allreduce,40004,unchanged,10," "$work/csv"
 done
 grep -m1 "rank 2: GPU .* of $last_host" "$work/out"
 
 echo "== a peer on other GPUs is refused"
-mv "$work"/nccl.openmpi "$work/program"
-printf '#!/bin/sh\nOMPI_COMM_WORLD_LOCAL_RANK=$((OMPI_COMM_WORLD_LOCAL_RANK + 2)) exec %s "$@"\n' "$work/program" >"$work/nccl.openmpi"
-chmod +x "$work/nccl.openmpi"
-versus nccl --memory registered || true
-grep "^arbench: .*not comparable with Ringo" "$work/out"
+mv "$work/nccl" "$work/program"
+printf '#!/bin/sh\nRINGO_TEST_CUDA_GPUS=2,3 exec %s "$@"\n' "$work/program" >"$work/nccl"
+chmod +x "$work/nccl"
+fails "^arbench: .*not comparable with Ringo" nccl --memory registered

@@ -108,6 +108,11 @@ between the caches of those cores.
 Every rank reports its host and GPU. A library is compared only if it used the
 same ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
+"arbench vs nccl" needs no MPI on one host; "make -C bench/peers nccl" builds
+its benchmark. With fewer GPUs than ranks, each library runs all its ranks in
+one process on the first GPU, which needs NCCL 2.30. With "-t tcp", both
+libraries send their GPU buffers over loopback TCP.
+
 "--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 0.2 --latency 1ms"
 runs them in 8 network namespaces of this Linux machine, on links with that rate
 and one-way delay. If the machine cannot carry those, the report has no verdict
@@ -417,7 +422,8 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 	needsEveryPeer := o.peersNamed && (o.suite.GPU || o.preset != "" || len(o.suite.Hosts) > 0)
 	if needsEveryPeer {
 		if len(missing) > 0 {
-			return versus.Config{}, cli.Usagef("not installed in %s: %s; run make peers, for GPUs with MPI=PREFIX of a CUDA-aware Open MPI",
+			return versus.Config{}, cli.Usagef("not installed in %s: %s; run make -C bench/peers nccl for NCCL, "+
+				"or make peers, for GPUs with MPI=PREFIX of a CUDA-aware Open MPI",
 				o.suite.Bin, strings.Join(missing, ", "))
 		}
 		config.Required = o.suite.Peers

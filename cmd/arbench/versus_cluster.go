@@ -44,7 +44,7 @@ var (
 // declareCluster registers the flags for comparisons on GPUs and on several hosts.
 func (o *versusOptions) declareCluster(f *cli.Flags) {
 	presets := cli.Choice{Noun: "preset", Available: []string{"reference"}}
-	f.Add("", "device", "DEVICE", "cpu", "buffer location for all libraries: cpu, or cuda for one GPU per rank",
+	f.Add("", "device", "DEVICE", "cpu", "buffer location for all libraries: cpu or cuda",
 		o.setDevice, gpuflag.Kinds.Complete)
 	f.Add("", "hosts", "LIST", "", "hosts to divide the ranks among, starting with this one; -np defaults to one rank each",
 		cli.Into(&o.suite.Hosts, cli.Strings), cli.NoCompletion)
@@ -132,10 +132,14 @@ func (o *versusOptions) completeCluster(isSet func(name string) bool) error {
 	}
 
 	auto := []string{versus.Auto}
-	if isSet("transport") && !slices.Equal(o.transports, auto) {
-		return cli.Usagef("on several hosts or GPUs, each library selects its own transport; omit -t")
+	switch {
+	case !isSet("transport"):
+		o.transports = auto
+	case len(o.suite.Hosts) > 0 && !slices.Equal(o.transports, auto):
+		return cli.Usagef("on several hosts, each library selects its own transport; omit -t")
+	case slices.Contains(o.transports, "shm"):
+		return cli.Usagef("-t shm is not available on GPUs; want auto or tcp")
 	}
-	o.transports = auto
 	if !isSet("np") {
 		o.ranks = []int{max(len(o.suite.Hosts), 2)}
 	}
@@ -234,8 +238,8 @@ func (o *versusOptions) checkHosts() error {
 	return listener.Close()
 }
 
-// checkGPUs checks that a comparison on GPUs uses only supported options, and that this host has a GPU
-// for each of its ranks.
+// checkGPUs checks that a comparison on GPUs uses only supported options, and counts the GPUs of this
+// host. Ranks can share a GPU only on one host, and only in Ringo and NCCL.
 func (o *versusOptions) checkGPUs() error {
 	suite := &o.suite
 	if !suite.GPU {
@@ -253,14 +257,24 @@ func (o *versusOptions) checkGPUs() error {
 		return cli.Usagef("--mode throughput, --data rewritten and --memory huge are not available on GPUs")
 	}
 
-	const rule = "all libraries must use the same memory, so Ringo needs one GPU per rank"
-	gpus, err := cuda.Count()
-	if err != nil {
-		return cli.Usagef("%s: %w", rule, err)
+	var err error
+	if suite.GPUs, err = cuda.Count(); err != nil {
+		return cli.Usagef("all libraries must use the same memory, so Ringo needs a GPU: %w", err)
 	}
-	localRanks := slices.Max(o.ranks) / max(len(suite.Hosts), 1)
-	if gpus < localRanks {
-		return cli.Usagef("%s: this host has %d for %d ranks; lower -np or add --hosts", rule, gpus, localRanks)
+
+	largest := versus.Job{Ranks: slices.Max(o.ranks)}
+	if !suite.SharesGPU(largest) {
+		return nil
+	}
+	if hosts := len(suite.Hosts); hosts > 0 {
+		return cli.Usagef("with --hosts, each rank needs its own GPU, but this host has %d for %d ranks; lower -np or add hosts",
+			suite.GPUs, largest.Ranks/hosts)
+	}
+	for _, peer := range suite.Peers {
+		if o.peersNamed && peer != "nccl" {
+			return cli.Usagef("%s needs a GPU for each rank, but this host has %d for %d ranks; lower -np, add --hosts or compare only with nccl",
+				peer, suite.GPUs, largest.Ranks)
+		}
 	}
 	return nil
 }

@@ -119,9 +119,10 @@ func TestVersusDrawsNetwork(t *testing.T) {
 func TestVersusRefusesUnfairComparisons(t *testing.T) {
 	testenv.Long(t)
 	cases := map[string]string{
-		"nccl -np 999":                   "Ringo needs one GPU per rank",
+		"nccl,openmpi -np 999":           "needs a GPU",
 		"nccl --device cpu":              "not comparable with --device cpu",
-		"nccl -t tcp":                    "omit -t",
+		"nccl -t shm":                    "want auto or tcp",
+		"nccl -t tcp --hosts a,b":        "omit -t",
 		"nccl --mode throughput":         "not available on GPUs",
 		"nccl --data rewritten":          "not available on GPUs",
 		"cuda-openmpi -C scan":           "only allreduce",

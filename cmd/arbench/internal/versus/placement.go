@@ -11,13 +11,14 @@ import (
 // placements.
 type placement []workload.Location
 
-// check returns an error if two ranks share a GPU or if the ranks are not on the given number of hosts.
-func (p placement) check(wantHosts int) error {
+// check returns an error if the ranks are not on the given number of hosts, or if two of them share a GPU
+// although they are in different processes.
+func (p placement) check(wantHosts int, oneProcess bool) error {
 	hosts := map[string]bool{}
 	for rank, l := range p {
 		hosts[l.Host] = true
 		firstUser := slices.Index(p, l)
-		if l.Memory != workload.HostMemory && firstUser < rank {
+		if l.Memory != workload.HostMemory && firstUser < rank && !oneProcess {
 			return fmt.Errorf("ranks %d and %d share %v; run at most one rank per GPU", firstUser, rank, l)
 		}
 	}

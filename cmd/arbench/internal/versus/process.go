@@ -65,7 +65,7 @@ func launch(ctx context.Context, c Command) (*process, error) {
 	env := []string{fmt.Sprintf("%s=%s %d %s", workload.ControlVariable, host, port, token)}
 
 	if c.sharesBarrier() {
-		barrier, err := workload.CreateBarrier(c.connections, len(c.binding) > 0)
+		barrier, err := workload.CreateBarrier(c.connections, c.hasOwnCPUs())
 		if err != nil {
 			return nil, err
 		}
@@ -181,11 +181,13 @@ func (p *process) runToExit(cmd *exec.Cmd) {
 	close(p.exited)
 }
 
-// accept waits until each of n ranks has presented token, and ignores other connections. It reports
-// false if l is closed first.
+// accept waits until each of n ranks has presented token. Meanwhile it serves their relay requests, and
+// ignores other connections. It reports false if l is closed first.
 func (p *process) accept(l net.Listener, token string, n int) bool {
 	p.placement = make(placement, n)
 	var mu sync.Mutex // guards p during the handshakes
+	relay := relay{received: make(chan struct{})}
+	isToken := func(text string) bool { return subtle.ConstantTimeCompare([]byte(text), []byte(token)) == 1 }
 
 	// Each handshake has a goroutine, so that a silent stranger cannot delay the ranks.
 	var handshakes sync.WaitGroup
@@ -196,14 +198,18 @@ func (p *process) accept(l net.Listener, token string, n int) bool {
 			break
 		}
 		handshakes.Go(func() {
-			cancelClose := context.AfterFunc(accepting, func() { conn.Close() }) // ends readHello
+			cancelClose := context.AfterFunc(accepting, func() { conn.Close() }) // ends readLine
 			reader := bufio.NewReader(conn)
-			hello, authentic := readHello(reader, token)
+			line := readLine(reader)
+			if presented, value, isRelay := workload.ParseRelay(line); isRelay && isToken(presented) {
+				relay.answer(accepting, conn, value)
+			}
+			hello, isHello := workload.ParseHello(line)
 
 			mu.Lock()
 			defer mu.Unlock()
 			stillOpen := cancelClose()
-			if !stillOpen || !authentic || !p.awaits(hello.Rank) {
+			if !stillOpen || !isHello || !isToken(hello.Token) || !p.awaits(hello.Rank) {
 				conn.Close()
 				return
 			}
@@ -219,14 +225,36 @@ func (p *process) accept(l net.Listener, token string, n int) bool {
 	return len(p.conns) == n
 }
 
-// readHello reads the first line of a connection and reports whether it is a Hello with token.
-func readHello(reader *bufio.Reader, token string) (workload.Hello, bool) {
+// readLine returns the first line of a connection, or "" if there is none.
+func readLine(reader *bufio.Reader) string {
 	line, err := reader.ReadSlice('\n') // limited to the size of the buffer
 	if err != nil {
-		return workload.Hello{}, false
+		return ""
 	}
-	hello, valid := workload.ParseHello(string(line))
-	return hello, valid && subtle.ConstantTimeCompare([]byte(hello.Token), []byte(token)) == 1
+	return string(line)
+}
+
+// A relay passes a value, such as NCCL's ID, from one rank to all. It is safe for concurrent use.
+type relay struct {
+	once     sync.Once
+	value    string // valid once received is closed
+	received chan struct{}
+}
+
+// answer writes the first value that any rank has offered to conn. offered may be empty.
+func (r *relay) answer(ctx context.Context, conn net.Conn, offered string) {
+	if offered != "" {
+		r.once.Do(func() {
+			r.value = offered
+			close(r.received)
+		})
+	}
+
+	select {
+	case <-r.received:
+		fmt.Fprintln(conn, r.value) // the rank reports a failure
+	case <-ctx.Done():
+	}
 }
 
 // awaits reports whether rank belongs to the command and has not connected yet.

@@ -40,6 +40,32 @@ func describeEncryption() string {
 	return "only Ringo encrypts TCP between hosts; " + plaintextVariable + "=true measures without that"
 }
 
+// describeSharedGPU says in which jobs the ranks shared a GPU, and what follows from that. It returns "" if
+// there are none.
+func (r *Results) describeSharedGPU() string {
+	var jobs []string
+	for _, job := range r.jobs {
+		if job[0].sharesGPU {
+			jobs = append(jobs, job[0].job.String())
+		}
+	}
+	if len(jobs) == 0 {
+		return ""
+	}
+	return "each library ran all its ranks in one process on one GPU (" + strings.Join(jobs, "; ") + "), so the results " +
+		"show nothing about NVLink or other links between GPUs. NCCL's blocks are limited by NCCL_MAX_CTAS, " +
+		"and one thread drives all its ranks, which adds to the time of short calls"
+}
+
+// describeGPUsOverTCP says how GPU buffers travel in jobs that force TCP. It returns "" if there are none.
+func (r *Results) describeGPUsOverTCP() string {
+	usesTCP := func(c *contender) bool { return c.job.Transport == "tcp" }
+	if !r.config.GPU || !slices.ContainsFunc(r.contenders(), usesTCP) {
+		return ""
+	}
+	return "all libraries send over loopback, without GPU peer access, shared memory or encryption"
+}
+
 // describeBarrier says which barrier precedes the timed calls.
 func (r *Results) describeBarrier() string {
 	if slices.ContainsFunc(r.contenders(), (*contender).sharesBarrier) {
@@ -122,6 +148,12 @@ func (r *Results) writeNotes(w io.Writer, prefix string, tables []table) {
 		fmt.Fprintf(w, "%sno verdict: %s\n", prefix, reason)
 	}
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
+	if text := r.describeSharedGPU(); text != "" {
+		fmt.Fprintf(w, "%sshared GPU: %s\n", prefix, text)
+	}
+	if text := r.describeGPUsOverTCP(); text != "" {
+		fmt.Fprintf(w, "%sTCP: %s\n", prefix, text)
+	}
 	fmt.Fprintf(w, "%sseed: %d; rounds: %d; duration: %.0f s\n", prefix, r.config.Seed, r.round, r.elapsed.Seconds())
 	fmt.Fprintf(w, "%sbinding: %s\n", prefix, r.describeBindings())
 	fmt.Fprintf(w, "%sbarrier: %s\n", prefix, r.describeBarrier())
@@ -176,6 +208,8 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	report := struct {
 		Version    int               `json:"version"`
 		Measured   string            `json:"measured"`
+		SharedGPU  string            `json:"shared_gpu,omitempty"`
+		TCP        string            `json:"tcp,omitempty"`
 		Machine    string            `json:"machine"`
 		Barrier    string            `json:"barrier"`
 		Awake      bool              `json:"go_runtime_kept_awake"`
@@ -192,6 +226,8 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	}{
 		Version:    fileversion.Versus,
 		Measured:   r.description(),
+		SharedGPU:  r.describeSharedGPU(),
+		TCP:        r.describeGPUsOverTCP(),
 		Machine:    describeMachine(),
 		Barrier:    r.describeBarrier(),
 		Awake:      workload.KeepsAwake,

@@ -20,8 +20,8 @@ const ringo = "ringo"
 // forced is the library of those that run it with other than the default settings. They count as a peer.
 const forced = "forced"
 
-// Auto is the transport of a job in which each library makes its own choice. Jobs on GPUs or on
-// several hosts use it.
+// Auto is the transport of a job in which each library makes its own choice. Jobs on several hosts
+// use it, and by default those on GPUs.
 const Auto = workload.AutoTransport
 
 // Job is a transport and a number of ranks.
@@ -34,15 +34,6 @@ func (j Job) String() string { return fmt.Sprintf("%s, %d ranks", j.Transport, j
 
 func (j Job) oversubscribed() bool { return j.Ranks > runtime.NumCPU() }
 
-// binding returns the CPUs of the ranks of all libraries. On GPUs and on several hosts they are not
-// bound, because NCCL and Ringo use several threads there.
-func (j Job) binding() workload.Binding {
-	if j.Transport == Auto {
-		return nil
-	}
-	return workload.NewBinding(j.Ranks)
-}
-
 // Command runs a Job with one configuration of one library.
 type Command struct {
 	job             Job
@@ -54,6 +45,7 @@ type Command struct {
 	args, env       []string
 	connections     int      // to the control socket
 	hosts           []string // empty for this host only
+	sharesGPU       bool     // all ranks run in one process, on one GPU
 
 	binding          workload.Binding
 	measuresDistance bool // the ranks share a [workload.Line]
@@ -66,6 +58,12 @@ func (c Command) isRingo() bool { return !c.isPeer() || c.library == forced }
 
 // sharesBarrier reports whether the ranks use a [workload.Barrier] instead of their library's barrier.
 func (c Command) sharesBarrier() bool { return len(c.hosts) == 0 }
+
+// hasOwnCPUs reports whether a rank can poll in the barrier without taking the CPU from another. On a shared
+// GPU the ranks are not bound, but they must leave the barrier together, because NCCL's one thread needs none.
+func (c Command) hasOwnCPUs() bool {
+	return len(c.binding) > 0 || c.sharesGPU && !c.job.oversubscribed()
+}
 
 func (c Command) isPeer() bool { return c.library != ringo && !c.baseline }
 
@@ -110,6 +108,7 @@ type contender struct {
 	samples       map[workload.Case]map[int]workload.Result // by round
 	traffic       map[workload.Case][]emulate.Record        // during each sample
 	startFailures int
+	timeouts      int // of cases
 	caseFailures  map[workload.Case]int
 	failures      []string
 }
@@ -132,7 +131,7 @@ func (c *contender) start(ctx context.Context) error {
 	c.running = p // even if a check fails, so that the caller can stop it
 
 	hosts := max(len(c.hosts), 1)
-	if err := p.placement.check(hosts); err != nil {
+	if err := p.placement.check(hosts, c.sharesGPU); err != nil {
 		return err
 	}
 	if err := p.placement.match(c.placement); err != nil {
@@ -141,6 +140,12 @@ func (c *contender) start(ctx context.Context) error {
 	c.version = p.version
 	c.placement = p.placement
 	return nil
+}
+
+// abandoned reports whether c has failed too often to be started again. With ranks that share a GPU, a setting
+// that hangs usually does so in most cases, and waiting for each would take far longer than the comparison.
+func (c *contender) abandoned() bool {
+	return c.startFailures == maxAttempts || c.sharesGPU && c.timeouts == maxAttempts
 }
 
 func (c *contender) stop() {
@@ -288,7 +293,7 @@ func (r *Results) withLimit(ctx context.Context) (context.Context, context.Cance
 
 // ensureRunning starts c if necessary and reports whether it is ready to measure.
 func (r *Results) ensureRunning(ctx context.Context, c *contender) bool {
-	if ctx.Err() != nil || c.startFailures == maxAttempts {
+	if ctx.Err() != nil || c.abandoned() {
 		return false
 	}
 	if c.running != nil {
@@ -325,6 +330,9 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 		err = fmt.Errorf("%d wrong elements", result.Wrong)
 	}
 	if err != nil {
+		if limited.Err() != nil {
+			c.timeouts++
+		}
 		c.stop()
 		c.caseFailures[k]++
 		r.fail(ctx, c, fmt.Sprintf("%v, %s", k, k.Data), err)

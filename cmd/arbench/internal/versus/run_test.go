@@ -144,23 +144,49 @@ func TestPlacement(t *testing.T) {
 	a1 := workload.Location{Host: "a", Memory: "1"}
 	b0 := workload.Location{Host: "b", Memory: "0"}
 
-	assert.NoError(t, placement{a0, a1, b0}.check(2))
-	assert.ErrorContains(t, placement{a0, a1}.check(2), "on 1 distinct hosts, want 2")
-	assert.ErrorContains(t, placement{a0, a1, a0}.check(1), "ranks 0 and 2 share GPU 0 of a")
+	assert.NoError(t, placement{a0, a1, b0}.check(2, false))
+	assert.ErrorContains(t, placement{a0, a1}.check(2, false), "on 1 distinct hosts, want 2")
+	assert.ErrorContains(t, placement{a0, a1, a0}.check(1, false), "ranks 0 and 2 share GPU 0 of a")
+	assert.NoError(t, placement{a0, a0}.check(1, true))
 	assert.ErrorContains(t, placement{a1, a0}.match(placement{a1, b0}), "rank 1 uses GPU 0 of a instead of GPU 0 of b")
+}
+
+func TestAcceptRelaysAValue(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	var p process
+	accepted := make(chan bool, 1)
+	go func() { accepted <- p.accept(l, "secret", 2) }()
+
+	answer := func(conn net.Conn) string {
+		text, err := io.ReadAll(conn)
+		require.NoError(t, err)
+		return string(text)
+	}
+	waiting := sendTo(t, l, "secret relay \n")
+	assert.Empty(t, answer(sendTo(t, l, "guess relay bad\n")))
+	assert.Equal(t, "00ff\n", answer(sendTo(t, l, "secret relay 00ff\n")))
+	assert.Equal(t, "00ff\n", answer(waiting))
+	assert.Empty(t, answer(sendTo(t, l, "guess relay\n")))
+
+	l.Close()
+	assert.False(t, <-accepted)
+}
+
+// sendTo connects to l and sends text.
+func sendTo(t *testing.T, l net.Listener, text string) net.Conn {
+	conn, err := net.Dial("tcp", l.Addr().String())
+	require.NoError(t, err)
+	t.Cleanup(func() { conn.Close() })
+	fmt.Fprint(conn, text)
+	return conn
 }
 
 func TestAcceptIgnoresOtherConnections(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
-	send := func(text string) net.Conn {
-		conn, err := net.Dial("tcp", l.Addr().String())
-		require.NoError(t, err)
-		t.Cleanup(func() { conn.Close() })
-		fmt.Fprint(conn, text)
-		return conn
-	}
+	send := func(text string) net.Conn { return sendTo(t, l, text) }
 
 	var p process
 	accepted := make(chan bool, 1)

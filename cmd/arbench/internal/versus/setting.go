@@ -1,10 +1,13 @@
 package versus
 
 import (
+	"cmp"
 	"maps"
+	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -67,6 +70,8 @@ const (
 
 	ucxSegments = "UCX_TCP_TX_SEG_SIZE=128k UCX_TCP_RX_SEG_SIZE=128k"
 	ucxEager    = ucxSegments + " UCX_RNDV_THRESH=inf"
+
+	ncclSockets = "NCCL_P2P_DISABLE=1 NCCL_SHM_DISABLE=1 NCCL_NVLS_ENABLE=0 NCCL_IB_DISABLE=1 NCCL_NET=Socket NCCL_SOCKET_IFNAME=lo"
 )
 
 var (
@@ -154,10 +159,18 @@ var autoSettings = []setting{
 	{peer: "mpich", name: "chain", operations: allReduceOnly, from: medium, to: large, fullOnly: true, env: mpichChain + " " + ucxEager},
 }
 
-// gpuSettings apply to GPU memory. In all of them the input and the result are on the GPU.
-var gpuSettings = []setting{
+// ncclSettings apply to GPU memory. Over sockets, NCCL copies all data to buffers of its own, so it gains
+// nothing from registration.
+var ncclSettings = []setting{
 	{peer: "nccl", name: "default"},
-	{peer: "nccl", name: "registered", flags: "--register"},
+	{peer: "nccl", name: "registered", transport: Auto, flags: "--register"},
+	{peer: "nccl", name: "sockets2x2", transport: "tcp", env: "NCCL_SOCKET_NTHREADS=2 NCCL_NSOCKS_PERTHREAD=2"},
+	{peer: "nccl", name: "sockets4x2", transport: "tcp", env: "NCCL_SOCKET_NTHREADS=4 NCCL_NSOCKS_PERTHREAD=2"},
+}
+
+// mpiGPUSettings apply to GPU memory if each rank has its own GPU, and each library selects its transport.
+// In all of them the input and the result are on the GPU.
+var mpiGPUSettings = []setting{
 	{peer: "openmpi", name: "staged", flags: "--gpu-staged"},
 	{peer: "openmpi", name: "staged+segmented1m", from: small, env: openMPISegments + "1048576", flags: "--gpu-staged"},
 	{peer: "cuda-openmpi", name: "default", float32Only: true, flags: "--gpu"},
@@ -181,7 +194,7 @@ func ForcedSettings() []string { return slices.Sorted(maps.Keys(forcedTunings)) 
 // Configurations returns the names of the peers' configurations. Several peers may share a name.
 func Configurations() []string {
 	var names []string
-	for _, x := range slices.Concat(localSettings, autoSettings, gpuSettings) {
+	for _, x := range slices.Concat(localSettings, autoSettings, ncclSettings, mpiGPUSettings) {
 		if !slices.Contains(names, x.name) {
 			names = append(names, x.name)
 		}
@@ -191,8 +204,10 @@ func Configurations() []string {
 
 func (s *Suite) settings(j Job) []setting {
 	switch {
+	case s.GPU && (s.SharesGPU(j) || j.Transport != Auto):
+		return ncclSettings
 	case s.GPU:
-		return gpuSettings
+		return slices.Concat(ncclSettings, mpiGPUSettings)
 	case j.Transport == Auto:
 		return autoSettings
 	}
@@ -236,6 +251,8 @@ func (s *Suite) environment(peer string, j Job) []string {
 		env = append(env, mpichEnvironment(j)...)
 	case "intelmpi":
 		env = append(env, intelMPIEnvironment(j)...)
+	case "nccl": // only over TCP
+		env = strings.Fields(ncclSockets)
 	}
 
 	// docs/guides/benchmarking.md describes the two shims.
@@ -270,6 +287,19 @@ func (s *Suite) emulatedEnvironment(peer string, j Job) []string {
 		return append(env, "LD_PRELOAD="+filepath.Join(s.Bin, "yield.so"))
 	}
 	return append(env, "OMPI_MCA_mpi_yield_when_idle=1")
+}
+
+// sharedGPUEnvironment returns the variables of all libraries if the ranks of j share a GPU. Their kernels
+// wait for each other, so they hang unless all of them run at the same time.
+func sharedGPUEnvironment(j Job) []string {
+	const residentBlocks = 64 // of NCCL, which needs a multiprocessor for each
+	return []string{
+		"CUDA_DEVICE_MAX_CONNECTIONS=32", // streams that share a hardware queue run one after the other
+		"NCCL_MULTI_RANK_GPU_ENABLE=1",
+		"NCCL_MAX_CTAS=" + cmp.Or(os.Getenv("NCCL_MAX_CTAS"), strconv.Itoa(max(residentBlocks/j.Ranks, 1))),
+		"NCCL_NVLS_ENABLE=0", // NCCL refuses to start with 1, which some container images set
+		"NCCL_SOCKET_IFNAME=lo",
+	}
 }
 
 func openMPIEnvironment(j Job) []string {

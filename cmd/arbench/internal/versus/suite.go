@@ -34,6 +34,7 @@ type Suite struct {
 	Peers    []string // a subset of Peers()
 	Memory   []string // Ringo's memory kinds; the default is unregistered, and also registered except for tcp
 	GPU      bool     // buffers are in GPU memory
+	GPUs     int      // the number of GPUs of this host; 0 unless GPU is set
 	Hosts    []string // the first is this host; empty for this host only
 	SSH      []string // the command that logs in to Hosts; empty for the default of each launcher
 	Emulated bool     // Hosts share this machine, and are connected by TCP
@@ -45,6 +46,16 @@ type Suite struct {
 	Cases    []workload.Case
 
 	installed map[string][]installation // by peer
+}
+
+// SharesGPU reports whether this host has too few GPUs for its ranks of j. They then all use the first one.
+func (s *Suite) SharesGPU(j Job) bool { return s.GPU && s.GPUs < j.Ranks/max(len(s.Hosts), 1) }
+
+// options returns the parameters that all libraries share in j.
+func (s *Suite) options(j Job) workload.Options {
+	o := s.Options
+	o.OneProcess = s.SharesGPU(j)
+	return o
 }
 
 // installation is one build of a peer.
@@ -60,6 +71,9 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 
 	// The programs are named KIND or KIND.INSTALLATION; see bench/peers/Makefile.
 	for _, e := range entries {
+		if e.Name() == "nccl" {
+			s.installed["nccl"] = []installation{{name: "nccl", program: filepath.Join(s.Bin, "nccl")}}
+		}
 		if name, isMPI := strings.CutPrefix(e.Name(), "mpi."); isMPI {
 			if err := s.addMPI(ctx, name, filepath.Join(s.Bin, e.Name())); err != nil {
 				return nil, err
@@ -103,7 +117,6 @@ func (s *Suite) addOpenMPIPrograms(name, launcher string, cudaAware bool) {
 	add := func(peer, file string) {
 		s.installed[peer] = []installation{{name: peer, program: filepath.Join(s.Bin, file), launcher: launcher}}
 	}
-	add("nccl", "nccl."+name)
 	if cudaAware {
 		add("cuda-openmpi", "mpi."+name)
 	}
@@ -191,8 +204,23 @@ func (s *Suite) Commands(j Job) []Command {
 		}
 	}
 
-	bindAll(list, j.binding())
+	bindAll(list, s.binding(j))
+	if s.SharesGPU(j) {
+		for i := range list {
+			list[i].sharesGPU = true
+			list[i].env = append(list[i].env, sharedGPUEnvironment(j)...)
+		}
+	}
 	return list
+}
+
+// binding returns the CPUs of the ranks of all libraries. On GPUs and on several hosts they are not
+// bound, because NCCL and Ringo use several threads there.
+func (s *Suite) binding(j Job) workload.Binding {
+	if s.GPU || j.Transport == Auto {
+		return nil
+	}
+	return workload.NewBinding(j.Ranks)
 }
 
 // bindAll gives the ranks of all libraries the same binding, which may be empty.
@@ -221,7 +249,7 @@ const plaintextVariable = "RINGO_PLAINTEXT"
 
 // ringoCommand returns the command for a build of Ringo. forcedSetting is empty or one of ForcedSettings().
 func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Command {
-	rank := workload.RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
+	rank := workload.RankConfig{Options: s.options(j), Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
 	rank.Tuning = forcedTunings[forcedSetting]
 	if forcedSetting == Labels {
 		for _, site := range s.Sites {
@@ -353,6 +381,13 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 
 	ranks := strconv.Itoa(j.Ranks)
 	switch {
+	case x.peer == "nccl" && len(s.Hosts) > 0:
+		s.place(&c, s.installed["openmpi"][0].launcher, in.program)
+	case x.peer == "nccl" && s.SharesGPU(j):
+		c.args = []string{in.program, "--ranks", ranks, "--one-process"}
+		c.connections = 1
+	case x.peer == "nccl":
+		c.args = []string{in.program, "--ranks", ranks}
 	case j.Transport == Auto && x.peer == "mpich":
 		s.placeWithHydra(&c, in)
 	case j.Transport == Auto:

@@ -82,6 +82,41 @@ func TestGlooRunsUnderOpenMPI(t *testing.T) {
 	assert.Subset(t, args, []string{"MASTER_ADDR", "MASTER_PORT", "GLOO_SOCKET_IFNAME", filepath.Join(s.Bin, "gloo")})
 }
 
+func TestNCCLNeedsNoMPI(t *testing.T) {
+	t.Setenv("NCCL_MAX_CTAS", "")
+	s := Suite{Bin: t.TempDir(), Peers: []string{"nccl"}, GPU: true, GPUs: 2, Cases: []workload.Case{reduceCase}}
+	program := filepath.Join(s.Bin, "nccl")
+	require.NoError(t, os.WriteFile(program, nil, 0o755))
+	missing, err := s.Discover(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, missing)
+
+	configurations := map[string][]string{
+		Auto:  {"ringo unregistered", "ringo registered", "nccl default", "nccl registered"},
+		"tcp": {"ringo unregistered", "nccl default", "nccl sockets2x2", "nccl sockets4x2"},
+	}
+	for _, j := range []Job{{Auto, 2}, {Auto, 8}, {"tcp", 2}, {"tcp", 8}} {
+		shared := j.Ranks > s.GPUs
+		var names []string
+		for _, c := range s.Commands(j) {
+			names = append(names, c.String())
+			assert.Empty(t, c.binding)
+			assert.Equal(t, shared, slices.Contains(c.env, "CUDA_DEVICE_MAX_CONNECTIONS=32"), "%v, %v", j, c)
+			if c.isRingo() {
+				assert.Equal(t, shared, strings.Contains(c.env[0], `"OneProcess":true`), "%v, %v", j, c)
+				continue
+			}
+
+			assert.Equal(t, []string{program, "--ranks", fmt.Sprint(j.Ranks)}, c.args[:3])
+			assert.Equal(t, shared, slices.Contains(c.args, "--one-process"), "%v, %v", j, c)
+			assert.Equal(t, shared, slices.Contains(c.env, "NCCL_MAX_CTAS=8"), "%v, %v", j, c)
+			assert.Equal(t, j.Transport == "tcp", slices.Contains(c.env, "NCCL_P2P_DISABLE=1"), "%v, %v", j, c)
+		}
+		assert.Equal(t, configurations[j.Transport], names)
+		assert.Equal(t, j == Job{Auto, 2}, s.Supports("openmpi", j), j)
+	}
+}
+
 func TestReservedPortAcceptsAListener(t *testing.T) {
 	port, err := reservePort()
 	require.NoError(t, err)

@@ -37,20 +37,20 @@ const (
 // is being measured, and bench/peers/protocol.h implements the same algorithm for the other libraries.
 // It is not safe for concurrent use.
 type Barrier struct {
-	mapping  []byte
-	words    []uint64
-	rank     int
-	ranks    int
-	spins    uint64
-	arrivals uint64
-	hasOnlyP bool // other goroutines cannot run beside a waiting one
+	mapping    []byte
+	words      []uint64
+	rank       int
+	ranks      int
+	spins      uint64
+	arrivals   uint64
+	holdsAllPs bool // other goroutines cannot run beside the waiting ranks of this process
 }
 
 // CreateBarrier creates the file of a Barrier and returns its path. The caller removes it. Unless the
-// ranks are bound to CPUs of their own, a waiting rank yields its CPU after every poll.
-func CreateBarrier(ranks int, bound bool) (string, error) {
+// ranks have CPUs of their own, a waiting rank yields its CPU after every poll.
+func CreateBarrier(ranks int, ownCPUs bool) (string, error) {
 	words := make([]uint64, ranks*slotWords)
-	if bound {
+	if ownCPUs {
 		for rank := range ranks {
 			words[rank*slotWords+spinsWord] = boundSpins
 		}
@@ -59,7 +59,7 @@ func CreateBarrier(ranks int, bound bool) (string, error) {
 }
 
 // OpenBarrier maps the Barrier at path for one of its ranks. It returns nil if path is empty.
-func OpenBarrier(path string, rank, ranks int) (*Barrier, error) {
+func OpenBarrier(path string, rank, ranks, ranksPerProcess int) (*Barrier, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -71,11 +71,11 @@ func OpenBarrier(path string, rank, ranks int) (*Barrier, error) {
 	}
 
 	b := &Barrier{
-		mapping:  mapping,
-		words:    mem.SliceOf[uint64](mapping),
-		rank:     rank,
-		ranks:    ranks,
-		hasOnlyP: runtime.GOMAXPROCS(0) == 1,
+		mapping:    mapping,
+		words:      mem.SliceOf[uint64](mapping),
+		rank:       rank,
+		ranks:      ranks,
+		holdsAllPs: runtime.GOMAXPROCS(0) <= ranksPerProcess,
 	}
 	b.spins = *b.word(rank, spinsWord)
 	atomic.StoreUint64(b.word(rank, pidWord), uint64(os.Getpid()))
@@ -121,7 +121,7 @@ func (b *Barrier) await(ctx context.Context, rank int) error {
 		if b.hasExited(rank) && atomic.LoadUint64(arrivals) < b.arrivals {
 			return fmt.Errorf("barrier: rank %d has exited", rank)
 		}
-		if b.hasOnlyP {
+		if b.holdsAllPs {
 			runtime.Gosched() // the rank may be waiting for data that the library still has to send
 		}
 	}

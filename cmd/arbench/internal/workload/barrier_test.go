@@ -22,7 +22,7 @@ func openBarriers(t *testing.T, ranks int, bound bool) []*Barrier {
 
 	var barriers []*Barrier
 	for rank := range ranks {
-		b, err := OpenBarrier(path, rank, ranks)
+		b, err := OpenBarrier(path, rank, ranks, 1)
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, b.Close()) })
 		barriers = append(barriers, b)
@@ -36,7 +36,7 @@ func TestBarrier(t *testing.T) {
 		var arrived atomic.Int64
 		var wg sync.WaitGroup
 		for _, b := range openBarriers(t, ranks, bound) {
-			b.hasOnlyP = true // the ranks share this process
+			b.holdsAllPs = true // the ranks share this process
 			wg.Go(func() {
 				for round := 1; round <= 5; round++ {
 					arrived.Add(1)
@@ -69,7 +69,7 @@ func TestBarrierOfAnotherJob(t *testing.T) {
 	require.NoError(t, err)
 	defer os.Remove(path)
 
-	_, err = OpenBarrier(path, 2, 3)
+	_, err = OpenBarrier(path, 2, 3, 1)
 	assert.ErrorContains(t, err, "has 512 bytes, want 768")
 }
 

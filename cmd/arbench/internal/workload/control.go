@@ -57,6 +57,13 @@ func ParseHello(line string) (Hello, bool) {
 	}, true
 }
 
+// ParseRelay parses "TOKEN relay [VALUE]" and reports whether the line is valid.
+func ParseRelay(line string) (token, value string, valid bool) {
+	token, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
+	verb, value, _ := strings.Cut(rest, " ")
+	return token, value, verb == "relay"
+}
+
 // Dial opens a rank's control connection and sends its [Hello].
 func Dial(ctx context.Context, rank int, memory, version string) (net.Conn, error) {
 	fields := strings.Fields(os.Getenv(ControlVariable))

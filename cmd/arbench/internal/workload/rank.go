@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -38,8 +39,8 @@ type RankConfig struct {
 	LocalRanks int
 }
 
-// RunRanks runs Ringo's side of a comparison: either one rank, or the parent of local ranks.
-// encoded is the value of [RankVariable], which those ranks inherit. Even success is returned as
+// RunRanks runs Ringo's side of a comparison: one rank, all ranks, or the parent of local ranks.
+// encoded is the value of [RankVariable], which those ranks inherit. Even success may be returned as
 // a cli.Status, which only sets the exit status.
 func RunRanks(encoded string) error {
 	var c RankConfig
@@ -48,6 +49,9 @@ func RunRanks(encoded string) error {
 	}
 	ctx := context.Background()
 
+	if c.Options.OneProcess {
+		return runGoroutines(ctx, c)
+	}
 	if c.LocalRanks > 0 && !selflaunch.IsChild() {
 		job := selflaunch.Job{Program: "arbench", Args: []string{"vs"}, Ranks: c.LocalRanks}
 		return cli.Status(job.Run(ctx))
@@ -67,9 +71,28 @@ func RunRanks(encoded string) error {
 		if err := labelRank(c.Sites, launcher.Rank); err != nil {
 			return err
 		}
-		return runRank(ctx, c)
+		return runRank(ctx, c, allreduce.Config{}, cuda.OpenLocal)
 	})
 	return cli.Status(status)
+}
+
+// runGoroutines runs all ranks in this process. If a rank fails, it returns without waiting for the others,
+// which may be blocked in the barrier or on the GPU. The caller must then exit.
+func runGoroutines(ctx context.Context, c RankConfig) error {
+	store := rendezvous.NewMemory()
+	openFirstGPU := func() (cuda.Device, error) { return cuda.Open(0) }
+
+	results := make(chan error, c.LocalRanks)
+	for rank := range c.LocalRanks {
+		config := allreduce.Config{Rank: rank, WorldSize: c.LocalRanks, Store: store}
+		go func() { results <- runRank(ctx, c, config, openFirstGPU) }()
+	}
+	for range c.LocalRanks {
+		if err := <-results; err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // bindRank applies the job's binding, if it has one that is not yet in effect.
@@ -94,17 +117,20 @@ func labelRank(sites string, rank int) error {
 	return os.Setenv("RINGO_PLACE", "zone="+sites[rank:rank+1])
 }
 
-// runRank runs one of Ringo's ranks. Apart from forcing TCP and c.Tuning, it uses the default settings.
-func runRank(ctx context.Context, c RankConfig) (err error) {
-	config := allreduce.Config{Tuning: c.Tuning}
+// runRank runs one of Ringo's ranks. config says how it finds the others. Apart from forcing TCP and
+// c.Tuning, it uses the default settings.
+func runRank(ctx context.Context, c RankConfig, config allreduce.Config, openGPU func() (cuda.Device, error)) (err error) {
+	config.Tuning = c.Tuning
 	if c.Transport == "tcp" {
 		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
+		config.Plaintext = true
+		config.Tuning.DisablePeerAccess = true
 	}
 
 	var device reduce.Device
 	bufferLocation := HostMemory
 	if c.GPU {
-		gpu, err := cuda.OpenLocal()
+		gpu, err := openGPU()
 		if err != nil {
 			return err
 		}
@@ -132,7 +158,7 @@ func runRank(ctx context.Context, c RankConfig) (err error) {
 	}
 
 	// The files of the barrier and the line are removed once all ranks have connected.
-	barrier, err := OpenBarrier(os.Getenv(BarrierVariable), g.Rank(), g.Size())
+	barrier, err := OpenBarrier(os.Getenv(BarrierVariable), g.Rank(), g.Size(), c.Options.ranksPerProcess(g.Size()))
 	if err != nil {
 		return err
 	}

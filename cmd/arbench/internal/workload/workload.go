@@ -12,7 +12,10 @@
 //
 // before_ns and after_ns are the round trips of the cache line in the file ARBENCH_LINE, or 0. If
 // ARBENCH_BARRIER is set, the ranks use the [Barrier] in that file instead of their library's. ARBENCH_CPUS
-// lists the CPUs of each rank.
+// lists the CPUs of each rank. If one thread drives all ranks, only rank 0 connects.
+//
+// A library that has to distribute an ID before it can start does so on additional connections. Rank 0 sends
+// the line "TOKEN relay VALUE", the other ranks send "TOKEN relay", and each is answered with VALUE.
 package workload
 
 import (
@@ -86,6 +89,18 @@ type Options struct {
 	Budget             time.Duration // for the timed iterations of a case
 	Mode               bench.Mode
 	Precision          Precision `json:",omitempty"` // only for Ringo
+
+	// OneProcess makes all ranks run in one process and on the first GPU. The kernels of different processes
+	// would take turns on that GPU, so a kernel that waits for another rank would cost a whole time slice.
+	OneProcess bool `json:",omitempty"`
+}
+
+// ranksPerProcess returns how many of a job's ranks share each process.
+func (o Options) ranksPerProcess(ranks int) int {
+	if o.OneProcess {
+		return ranks
+	}
+	return 1
 }
 
 // Result is the measurement of a case. Times are microseconds per iteration.
@@ -153,11 +168,11 @@ func Serve(
 		return err
 	}
 
-	err = answerRequests(ctx, meter, line, control)
+	err = answerRequests(ctx, meter, line, control, o.ranksPerProcess(g.Size()))
 	return errors.Join(err, meter.Close())
 }
 
-func answerRequests(ctx context.Context, meter *bench.Meter, line *Line, control io.ReadWriter) error {
+func answerRequests(ctx context.Context, meter *bench.Meter, line *Line, control io.ReadWriter, ranksPerProcess int) error {
 	requests := bufio.NewScanner(control)
 	for requests.Scan() {
 		var c Case
@@ -169,6 +184,7 @@ func answerRequests(ctx context.Context, meter *bench.Meter, line *Line, control
 		if err != nil {
 			return fmt.Errorf("%v: %w", c, err)
 		}
+		reply.CPU /= float64(ranksPerProcess) // each rank has counted the time of its whole process
 		if _, err := fmt.Fprintln(control, reply); err != nil {
 			return err
 		}

@@ -1,8 +1,9 @@
 /*
- * A fake NCCL and fake CUDA support for MPI, for use with the fake CUDA driver. Both copy device
- * memory to the host and call the real MPI through its profiling interface. float32 only.
+ * Fake CUDA support for MPI, for use with the fake CUDA driver. It copies device memory to the host
+ * and calls the real MPI through its profiling interface. float32 only.
  */
 #include "../gpu.h"
+#include <mpi.h>
 
 static int on_device(const void *p) {
   static int (*cuMemGetAddressRange_v2)(void **, size_t *, const void *);
@@ -14,7 +15,7 @@ static int on_device(const void *p) {
     RESOLVE(cuMemGetAddressRange_v2)
   }
   if (cuMemGetAddressRange_v2(&base, &size, p)) return 0;
-  if (!gpu.stream) CUDA(cuStreamCreate, &gpu.stream, 1);
+  if (!gpu.stream) gpu.stream = gpu_new_stream();
   return 1;
 }
 
@@ -65,21 +66,4 @@ int MPI_Sendrecv(const void *in, int in_count, MPI_Datatype in_type, int to, int
   MPI_Irecv(out, out_count, out_type, from, out_tag, comm, &request);
   MPI_Send(in, in_count, in_type, to, in_tag, comm);
   return MPI_Wait(&request, status);
-}
-
-typedef struct { char bytes[128]; } nccl_id;
-
-const char *ncclGetErrorString(int status) { return "invalid argument"; }
-int ncclGetVersion(int *code) { return *code = 29900, 0; }
-int ncclGetUniqueId(nccl_id *id) { return *id = (nccl_id){"fake"}, 0; }
-int ncclCommInitRank(void **comm, int ranks, nccl_id id, int rank) { return strcmp(id.bytes, "fake") || rank >= ranks; }
-int ncclCommDestroy(void *comm) { return 0; }
-int ncclMemAlloc(void **p, size_t bytes) { return on_device(p) || cuMemAlloc_v2(p, bytes); }
-int ncclMemFree(void *p) { return cuMemFree_v2(p); }
-int ncclCommRegister(void *comm, void *p, size_t bytes, void **handle) { return !on_device(*handle = p); }
-int ncclCommDeregister(void *comm, void *handle) { return !on_device(handle); }
-
-int ncclAllReduce(const void *in, void *out, size_t n, int type, int op, void *comm, void *stream) {
-  if (in != out || !on_device(out) || type != 7 || op != 0) return 1;
-  return MPI_Allreduce(MPI_IN_PLACE, out, (int)n, MPI_FLOAT, MPI_SUM, MPI_COMM_WORLD);
 }
