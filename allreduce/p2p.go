@@ -317,8 +317,10 @@ func (g *Group) messagesOf(r *Request, buf []p2p.Message) ([]p2p.Message, error)
 	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
-	if p := r.persistent; p != nil { // Prepare has validated its messages
-		return p.messages, p.checkOpen()
+	if p := r.persistent; p != nil {
+		if err := p.checkOpen(); err != nil || r.isPrepared() { // Prepare has validated its messages
+			return p.messages, err
+		}
 	}
 	if r.kind != batchRequest {
 		return g.appendMessage(buf, r)

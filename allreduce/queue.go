@@ -123,8 +123,8 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 
 // retain returns a copy of r, which may be on the caller's stack. The caller holds the lock.
 func (q *queue) retain(r *Request) *Request {
-	if p := r.persistent; p != nil {
-		return &p.request
+	if r.isPrepared() {
+		return &r.persistent.request // unlike returning r, this does not move the callers' requests to the heap
 	}
 
 	var request *Request
@@ -467,7 +467,7 @@ func (q *queue) remove(w *Work, err error) {
 		w.collective.g.health.SetGaveUp(q.latestGaveUp())
 	}
 
-	if request := w.collective.request; request != nil && request.persistent == nil && len(q.spare) < maxSpareRequests {
+	if request := w.collective.request; request != nil && !request.isPrepared() && len(q.spare) < maxSpareRequests {
 		*request = Request{}
 		q.spare = append(q.spare, request)
 	}

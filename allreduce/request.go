@@ -1,8 +1,6 @@
 package allreduce
 
 import (
-	"cmp"
-	"errors"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -39,11 +37,11 @@ func (c Collective) String() string { return schedule.Collective(c).String() }
 // [AllReduceRequest], [BarrierRequest] or [SendRequest], and pass it to [Group.Do], [Group.Start] or
 // [Group.Prepare], which validate it. A Request may be copied and reused.
 //
-// The fields are for memory that is not a Go slice, such as GPU memory. Either write a literal, or
-// call a constructor with nil slices and set the buffers afterward:
+// Package gpu has constructors for typed arrays on a GPU. For other memory that is not a Go slice, either
+// write a literal, or call a constructor with nil slices and set the buffers afterward:
 //
 //	r := allreduce.SendRequest[float32](nil, peer)
-//	r.Src = gpuMemory
+//	r.Src = memory
 type Request struct {
 	Collective Collective
 	Type       reduce.Type
@@ -58,8 +56,9 @@ type Request struct {
 	Counts, RecvCounts []int
 	// Tag is the tag of a send or receive; see [SendTagged]. It must be 0 for other requests.
 	Tag int
-	// WaitEvent, if not nil, delays an operation on GPU memory until the event completes. Record
-	// it after the kernels that write the buffers.
+	// WaitEvent, if not nil, delays an operation on GPU memory until the event completes. Record it after the
+	// kernels that use the buffers. If it is nil, the operation waits for the work that is on CUDA's default
+	// stream or another blocking stream at the time of the call.
 	WaitEvent reduce.Event
 	// DoneEvent, if not nil, is recorded by an operation on GPU memory and completes when Dst is
 	// ready. A collective may then return while the GPU is still working, so do not use either
@@ -91,6 +90,10 @@ const (
 
 // isP2P reports whether r is a send, a receive or a batch of them.
 func (r *Request) isP2P() bool { return r.kind >= sendRequest }
+
+// isPrepared reports whether r is the request that a Persistent holds. A run on a GPU uses a copy of that; see
+// admitToDevice.
+func (r *Request) isPrepared() bool { return r.persistent != nil && r == &r.persistent.request }
 
 // name returns the name of the operation for error messages.
 func (r *Request) name() string {
@@ -152,11 +155,6 @@ func (r *Request) message() p2p.Message {
 	return m
 }
 
-// usesDevice reports whether r has a GPU buffer or event.
-func (r *Request) usesDevice() bool {
-	return r.Dst.Device() != nil || r.Src.Device() != nil || r.WaitEvent != nil || r.DoneEvent != nil
-}
-
 // resources returns what a started run of r must keep in use until it completes. Normally that is a hold on the
 // buffers, which makes Free fail. A persistent request already holds its buffers, so its run is only counted.
 func (r *Request) resources() progress.Resources {
@@ -195,34 +193,6 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 		}
 	}
 	return dst, src, planner.CheckOverlap(l, dst, src)
-}
-
-// checkDevices validates the events of r and the devices of its buffers, which are nil for host memory.
-func (r *Request) checkDevices(dst, src mem.Device) error {
-	if dst != nil && src != nil && dst != src {
-		return errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), dst, src)
-	}
-	return r.checkEvents(cmp.Or(dst, src))
-}
-
-// checkEvents returns an error unless the events of r can be used with buffers on device, which is nil
-// for host memory.
-func (r *Request) checkEvents(device mem.Device) error {
-	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
-		if event == nil {
-			continue
-		}
-
-		gpu, ok := device.(reduce.Device)
-		if !ok {
-			return errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
-		}
-		// The state of the event does not matter yet, only whether this device can query it.
-		if _, err := gpu.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
-			return errs.Invalidf("%s: %w", r.name(), err)
-		}
-	}
-	return nil
 }
 
 // checkNoTag validates a collective.

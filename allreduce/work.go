@@ -62,6 +62,13 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	if err := g.noteCall(r); err != nil {
 		return nil, err
 	}
+	if r.involvesDevice() {
+		run := *r
+		if err := g.admitToDevice(&run); err != nil {
+			return nil, g.noteResult(err)
+		}
+		r = &run
+	}
 
 	w := g.launch(ctx, r)
 	if w == nil {

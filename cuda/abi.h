@@ -6,11 +6,15 @@ typedef uintptr_t handle; // a context, module, function, stream or event
 typedef uint64_t address; // in device memory
 typedef struct { char bytes[64]; } ipc_handle;
 
+CONSTANT(CUDA_ERROR_INVALID_VALUE, 1)
 CONSTANT(CUDA_ERROR_STUB_LIBRARY, 34)
 CONSTANT(CUDA_ERROR_NO_DEVICE, 100)
 CONSTANT(CUDA_ERROR_NOT_READY, 600)
 CONSTANT(CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED, 704)
 CONSTANT(CUDA_ERROR_NOT_SUPPORTED, 801)
+CONSTANT(CUDA_ERROR_STREAM_CAPTURE_UNSUPPORTED, 900)
+CONSTANT(CUDA_ERROR_STREAM_CAPTURE_IMPLICIT, 906)
+CONSTANT(CUDA_ERROR_CAPTURED_EVENT, 907)
 
 CONSTANT(CU_DEVICE_ATTRIBUTE_PCI_BUS_ID, 33)
 CONSTANT(CU_DEVICE_ATTRIBUTE_PCI_DEVICE_ID, 34)
@@ -34,6 +38,8 @@ CONSTANT(CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS, 1)
 
 CONSTANT(CU_STREAM_NON_BLOCKING, 1)
 CONSTANT(CU_EVENT_DISABLE_TIMING, 2)
+CONSTANT(CU_STREAM_CAPTURE_MODE_THREAD_LOCAL, 1)
+CONSTANT(CU_STREAM_CAPTURE_MODE_RELAXED, 2)
 
 // The driver.
 FUNCTION(cuInit, (unsigned flags), (flags))
@@ -77,12 +83,17 @@ FUNCTION(cuMemcpyDtoDAsync_v2, (address dst, address src, size_t n, handle s), (
 
 // Streams and events.
 FUNCTION(cuStreamCreateWithPriority, (handle *s, unsigned flags, int priority), (s, flags, priority))
+FUNCTION(cuStreamQuery, (handle s), (s))
 FUNCTION(cuStreamSynchronize, (handle s), (s))
 FUNCTION(cuStreamDestroy_v2, (handle s), (s))
 FUNCTION(cuEventCreate, (handle *e, unsigned flags), (e, flags))
 FUNCTION(cuEventRecord, (handle e, handle s), (e, s))
 FUNCTION(cuEventQuery, (handle e), (e))
 FUNCTION(cuEventDestroy_v2, (handle e), (e))
+
+// The capture of graphs.
+FUNCTION(cuThreadExchangeStreamCaptureMode, (int *mode), (mode))
+FUNCTION(cuStreamIsCapturing, (handle s, int *status), (s, status))
 
 // CUDA IPC.
 FUNCTION(cuIpcGetMemHandle, (ipc_handle *h, address p), (h, p))

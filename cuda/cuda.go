@@ -1,5 +1,5 @@
-// Package cuda lets collectives operate on NVIDIA GPU memory. Use the memory from a [Device] as the
-// source or destination of an allreduce.Request. See docs/guides/cuda.md for setup and data paths.
+// Package cuda lets collectives operate on NVIDIA GPU memory. It opens a [Device], on which package gpu
+// creates typed arrays. See docs/guides/cuda.md for setup and data paths.
 //
 // The package loads the NVIDIA driver when it is first used. It needs Linux and cgo, but no CUDA toolkit, and
 // a program that imports it also runs on hosts without a GPU. That is why it does not build on
@@ -8,6 +8,7 @@
 // # Reading the code
 //
 // device.go makes a GPU's context current for each driver call, and stream.go tracks the enqueued work.
+// defaultstream.go finds out when the program's own work has finished.
 // kernels.go turns a reduction into a launch of a kernel from kernels/reduce.cu. peer.go and dmabuf.go
 // share memory with other GPUs and with NICs. Only driver.go calls the CUDA driver.
 package cuda
@@ -28,6 +29,10 @@ type Device interface {
 	// At returns a view of n bytes at a device address allocated by other code, for example with
 	// cudaMalloc. The caller retains ownership.
 	At(address uintptr, n int) mem.Memory
+	// DefaultStreamEvent returns an event for QueryEvent that completes after the work that is now on the default
+	// stream or another blocking stream, or nil if there is none. QueryEvent also reports any error of this call.
+	// An operation without a wait event waits for this one, so programs rarely need to call it.
+	DefaultStreamEvent() reduce.Event
 	// PCI returns the device's PCI address, such as "0000:07:00.0". Package verbs uses it to select
 	// the nearest NIC.
 	PCI() string

@@ -26,6 +26,8 @@ type device struct {
 	module  handle
 	kernels map[string]handle
 
+	defaultStream defaultStream
+
 	users         int          // reference count, guarded by opened.mu
 	streams       atomic.Int64 // open streams
 	registrations atomic.Int64 // active host registrations
@@ -131,6 +133,13 @@ func (d *device) initialize() error {
 	d.gpu = current
 	d.name = fmt.Sprintf("cuda:%d", current)
 
+	err = d.do("cuEventCreate", func() (err error) {
+		d.defaultStream.probe, err = createEvent()
+		return err
+	})
+	if err != nil {
+		return err
+	}
 	return d.loadKernels()
 }
 
@@ -149,11 +158,19 @@ func (d *device) retainPrimaryContext() error {
 
 // cleanUp releases what initialization has acquired, even if it did not finish.
 func (d *device) cleanUp() {
-	if d.module != 0 {
-		_ = inContext(d.context, func() error { return unloadModule(d.module) }) // fails if the GPU is lost
+	if d.context == 0 {
+		return
 	}
 
-	retainedPrimary := d.key.context == 0 && d.context != 0
+	_ = inContext(d.context, func() error { // fails if the GPU is lost
+		d.defaultStream.destroy()
+		if d.module == 0 {
+			return nil
+		}
+		return unloadModule(d.module)
+	})
+
+	retainedPrimary := d.key.context == 0
 	if retainedPrimary {
 		d.gpu.releaseContext()
 	}
@@ -178,14 +195,18 @@ func (d *device) whileOpen(call string, f func() error) error {
 // inContext runs f while context is the current CUDA context. The current context is a setting of the OS
 // thread, so the goroutine stays on its thread meanwhile. The application may use the same thread for its own
 // CUDA calls, so the previous context is restored afterward.
+//
+// The same holds for the thread's capture mode. In the default mode, a query or an allocation on any thread
+// invalidates every graph that is being captured. f runs in the relaxed mode, which lifts that rule.
 func inContext(context handle, f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	if err := pushContext(context); err != nil {
+	previousMode, err := enterContext(context)
+	if err != nil {
 		return fmt.Errorf("cuCtxPushCurrent: %w", err)
 	}
-	defer popContext()
+	defer leaveContext(previousMode)
 	return f()
 }
 
@@ -211,8 +232,12 @@ func (d *device) asEvent(e reduce.Event) (Event, error) {
 	return event, nil
 }
 
-// QueryEvent reports whether e, which must be an Event, has completed.
+// QueryEvent reports whether e, which must be an Event or come from DefaultStreamEvent, has completed.
 func (d *device) QueryEvent(e reduce.Event) (bool, error) {
+	if e, ok := e.(defaultStreamEvent); ok {
+		return e.query()
+	}
+
 	event, err := d.asEvent(e)
 	if err != nil {
 		return false, err

@@ -31,11 +31,51 @@ static void open_driver(char *message, size_t n) {
 	if (!library) snprintf(message, n, "%s", dlerror());
 }
 
-// pop_context returns the context that it has removed. A result parameter would be allocated on Go's heap.
-static handle pop_context(void) {
-	handle context = 0;
+// The following functions combine several calls, and return their results by value. A result parameter would be
+// allocated on Go's heap.
+
+static void pop_context(void) {
+	handle context;
 	cuCtxPopCurrent_v2(&context);
-	return context;
+}
+
+// set_capture_mode sets the calling thread's mode, and returns the previous one.
+static int set_capture_mode(int mode) {
+	cuThreadExchangeStreamCaptureMode(&mode);
+	return mode;
+}
+
+typedef struct {
+	int result;
+	int previous_mode;
+} enter_result;
+
+static enter_result enter_context(handle context) {
+	enter_result r = {cuCtxPushCurrent_v2(context), 0};
+	if (r.result == 0) r.previous_mode = set_capture_mode(CU_STREAM_CAPTURE_MODE_RELAXED);
+	return r;
+}
+
+static void leave_context(int previous_mode) {
+	set_capture_mode(previous_mode);
+	pop_context();
+}
+
+static int query_in_thread_local_mode(handle event) {
+	int previous_mode = set_capture_mode(CU_STREAM_CAPTURE_MODE_THREAD_LOCAL);
+	int result = cuEventQuery(event);
+	set_capture_mode(previous_mode);
+	return result;
+}
+
+// use_default_stream records event on the default stream or, if event is null, queries that stream. It does neither while a
+// blocking stream is being captured. Go cannot preempt it between the two calls, so the gap for a new capture is minimal.
+static int use_default_stream(handle event) {
+	const handle legacy = 1; // CU_STREAM_LEGACY
+	int status;
+	int result = cuStreamIsCapturing(legacy, &status);
+	if (result != 0) return result;
+	return event ? cuEventRecord(event, legacy) : cuStreamQuery(legacy);
 }
 
 typedef struct {
@@ -63,10 +103,12 @@ import "C"
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"sync"
 	"unsafe"
 
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -76,10 +118,17 @@ type handle uintptr
 // success is CUDA_SUCCESS.
 const success = 0
 
+var errBlockingCapture = errors.New("a blocking stream is being captured")
+
 // driverError converts a CUresult to an error, which is nil on success.
 func driverError(result C.int) error {
-	if result == success {
+	switch result {
+	case success:
 		return nil
+	case C.CUDA_ERROR_STREAM_CAPTURE_UNSUPPORTED, C.CUDA_ERROR_CAPTURED_EVENT:
+		return accel.ErrCaptured
+	case C.CUDA_ERROR_STREAM_CAPTURE_IMPLICIT:
+		return errBlockingCapture
 	}
 
 	var name *C.char
@@ -211,13 +260,17 @@ func (g gpu) releaseContext() {
 	C.cuDevicePrimaryCtxRelease_v2(C.int(g))
 }
 
-// pushContext makes context current on the calling thread.
-func pushContext(context handle) error {
-	return driverError(C.cuCtxPushCurrent_v2(C.handle(context)))
+// A captureMode is a CUstreamCaptureMode.
+type captureMode int32
+
+// enterContext makes context current on the calling thread, and sets the thread's capture mode to relaxed.
+func enterContext(context handle) (previous captureMode, err error) {
+	r := C.enter_context(C.handle(context))
+	return captureMode(r.previous_mode), driverError(r.result)
 }
 
-// popContext undoes the thread's latest pushContext and returns its context, or 0 if there is none.
-func popContext() handle { return handle(C.pop_context()) }
+// leaveContext undoes the thread's latest enterContext.
+func leaveContext(previous captureMode) { C.leave_context(C.int(previous)) }
 
 // currentGPU returns the GPU of the current context.
 func currentGPU() (gpu, error) {
@@ -269,11 +322,14 @@ func memFree(address uintptr) error {
 	return driverError(C.cuMemFree_v2(C.address(address)))
 }
 
-// bufferID returns the ID of the allocation that contains address. It is called for every use of a registered
+// bufferID returns the ID of the allocation that contains address. It is called for every use of a
 // buffer, so it must be fast. It therefore pushes the context, queries the ID and pops the context in one cgo
 // call, where device.do would take three. It need not run within device.do.
 func bufferID(context handle, address uintptr) (uint64, error) {
 	r := C.buffer_id(C.handle(context), C.address(address))
+	if r.result == C.CUDA_ERROR_INVALID_VALUE {
+		return 0, accel.ErrNotAllocated
+	}
 	return uint64(r.id), driverError(r.result)
 }
 
@@ -347,8 +403,10 @@ func recordEvent(event Event, stream handle) error {
 }
 
 // queryEvent reports whether event has completed.
-func queryEvent(event Event) (bool, error) {
-	result := C.cuEventQuery(C.handle(event))
+func queryEvent(event Event) (bool, error) { return queryResult(C.cuEventQuery(C.handle(event))) }
+
+// queryResult converts the CUresult of a query.
+func queryResult(result C.int) (completed bool, err error) {
 	switch result {
 	case success:
 		return true, nil
@@ -361,6 +419,22 @@ func queryEvent(event Event) (bool, error) {
 
 func destroyEvent(event Event) {
 	C.cuEventDestroy_v2(C.handle(event))
+}
+
+// queryDefaultStream reports whether the default stream and all blocking streams are idle. Like recordOnDefaultStream, it
+// fails with errBlockingCapture instead of invalidating a capture.
+func queryDefaultStream() (bool, error) { return queryResult(C.use_default_stream(0)) }
+
+func recordOnDefaultStream(event Event) error {
+	return driverError(C.use_default_stream(C.handle(event)))
+}
+
+// checkThreadNotCapturing returns accel.ErrCaptured if the calling thread is capturing a graph, unless it does so in the
+// relaxed mode. The driver has no call that asks for this. But in the thread-local mode, it refuses to query an event
+// during the thread's own capture, which it then invalidates.
+func checkThreadNotCapturing(probe Event) error {
+	_, err := queryResult(C.query_in_thread_local_mode(C.handle(probe)))
+	return err
 }
 
 // CUDA IPC.

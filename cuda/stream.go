@@ -4,7 +4,6 @@ package cuda
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
@@ -27,17 +26,9 @@ type stream struct {
 	err    error        // the first error
 	batch  []deviceCopy // not posted yet
 
-	marks      uint64   // number of the last marker
-	completed  uint64   // number of the last marker that the GPU has reached
-	unmarked   bool     // the GPU has been given work since the last event
-	pending    []marker // oldest first
-	freeEvents []Event  // of retired markers
-}
-
-// A marker is a CUDA event with the sequence number that Mark returned for it.
-type marker struct {
-	event  Event
-	number uint64
+	marks    uint64 // number of the last marker
+	unmarked bool   // the GPU has been given work since the last event
+	markers  markerQueue
 }
 
 func (d *device) NewStream() (reduce.Stream, error) {
@@ -117,14 +108,14 @@ func (s *stream) Mark() (uint64, error) {
 	s.marks++
 	s.postBatch()
 
-	switch {
+	switch pending := s.markers.pending; {
 	case s.err != nil:
 	case s.unmarked:
 		s.do("cuEventRecord", s.recordMarker)
-	case len(s.pending) > 0:
-		s.pending[len(s.pending)-1].number = s.marks
+	case len(pending) > 0:
+		pending[len(pending)-1].number = s.marks
 	default:
-		s.completed = s.marks
+		s.markers.completed = s.marks
 	}
 	return s.marks, nil
 }
@@ -132,50 +123,14 @@ func (s *stream) Mark() (uint64, error) {
 // recordMarker enqueues an event for the last marker.
 func (s *stream) recordMarker() error {
 	s.unmarked = false
-
-	event, err := s.takeEvent()
-	if err != nil {
-		return err
-	}
-	// Append first, so that Close destroys the event even if recording fails.
-	s.pending = append(s.pending, marker{event: event, number: s.marks})
-	return recordEvent(event, s.handle)
-}
-
-// takeEvent returns the event of a retired marker, or else a new one.
-func (s *stream) takeEvent() (Event, error) {
-	if len(s.freeEvents) == 0 {
-		return createEvent()
-	}
-
-	last := len(s.freeEvents) - 1
-	event := s.freeEvents[last]
-	s.freeEvents = s.freeEvents[:last]
-	return event, nil
+	return s.markers.add(s.marks, func(event Event) error { return recordEvent(event, s.handle) })
 }
 
 func (s *stream) Completed() (uint64, error) {
-	if len(s.pending) > 0 {
-		s.do("cuEventQuery", s.retireMarkers)
+	if len(s.markers.pending) > 0 {
+		s.do("cuEventQuery", s.markers.retire)
 	}
-	return s.completed, s.err
-}
-
-// retireMarkers removes the markers that the GPU has reached.
-func (s *stream) retireMarkers() error {
-	// The GPU reaches the markers in order, so only the oldest needs a query.
-	for len(s.pending) > 0 {
-		oldest := s.pending[0]
-		reached, err := queryEvent(oldest.event)
-		if !reached || err != nil {
-			return err
-		}
-
-		s.pending = slices.Delete(s.pending, 0, 1)
-		s.freeEvents = append(s.freeEvents, oldest.event)
-		s.completed = oldest.number
-	}
-	return nil
+	return s.markers.completed, s.err
 }
 
 // Record records the caller's event e after all work on the stream. If the stream has failed, it returns the
@@ -211,13 +166,6 @@ func (s *stream) Close() error {
 // destroy waits for the GPU and releases the stream and its events.
 func (s *stream) destroy() error {
 	_ = synchronize(s.handle) // stream errors are reported by Completed
-
-	for _, event := range s.freeEvents {
-		destroyEvent(event)
-	}
-	for _, m := range s.pending {
-		destroyEvent(m.event)
-	}
-
+	s.markers.destroy()
 	return destroyStream(s.handle)
 }

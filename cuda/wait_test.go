@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/cudatest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -29,26 +30,24 @@ func TestCallsStayOnTheThread(t *testing.T) {
 	}))
 }
 
-func TestCallsKeepTheCurrentContext(t *testing.T) {
+func TestCallsKeepTheThreadsSettings(t *testing.T) {
 	needFakeDriver(t) // for a second GPU
 	other, err := Open(1)
 	require.NoError(t, err)
 	defer other.Close()
-	own := other.(*device).context
 
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	require.NoError(t, pushContext(own))
+	program := cudatest.NewProgram(t, 1)
+	before := program.ThreadSettings()
 
 	r := newLoneRank(t)
 	for name, request := range r.waitingRequests() {
 		assert.NoError(t, r.group.Do(t.Context(), request), name)
 	}
+	assert.NoError(t, r.group.Do(t.Context(), r.onGPU))
 	_, err = r.device.AllocationID(r.device.At(1, 1))
 	assert.Error(t, err)
 
-	assert.Equal(t, own, popContext())
-	assert.Zero(t, popContext(), "a context was left on the thread")
+	assert.Equal(t, before, program.ThreadSettings())
 }
 
 // waitingRequests returns the requests that have a WaitEvent, by name.

@@ -3,6 +3,7 @@ package ddp
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -122,6 +123,9 @@ func (c *copier) copy(dst, src, tensor mem.Memory) error {
 	}
 	// Job.Close reads the state, which the program may have freed by then.
 	if _, err := device.AllocationID(tensor); err != nil {
+		return err
+	}
+	if err := accel.AwaitEarlierWork(device); err != nil { // such as the optimizer's kernels
 		return err
 	}
 

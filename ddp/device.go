@@ -12,11 +12,12 @@ import (
 // scales and packs them there and passes its buckets to the collectives as device memory; see
 // docs/guides/cuda.md for the paths that they take. Other ranks may use a Reducer with the same type and sizes.
 //
-// The reducer does not know the program's streams, so both sides pass only finished data. A gradient must
-// be complete when it is passed to Accumulate or Ready, and may be overwritten when they return. To overlap
-// communication with the backward pass, enqueue that pass with an event after each gradient, and then wait
-// for each event before calling Ready. Each call waits for the device, so pass adjacent small gradients as
-// one. The means are complete and visible on every stream when Run or Wait returns.
+// Accumulate and Ready first wait for the work on CUDA's default stream and on other blocking streams. A gradient
+// that a non-blocking stream computes must be complete when it is passed. It may be overwritten when the call
+// returns. To overlap communication with the backward pass, enqueue that pass on a non-blocking stream with an
+// event after each gradient, and then wait for each event before calling Ready. Each call waits for the device,
+// so pass adjacent small gradients as one. The means are complete and visible on every stream when Run or Wait
+// returns.
 //
 // It holds as many copies of the gradients as a Reducer, and one more of the largest gradient if the program
 // uses Accumulate. An error of the device makes this rank leave the job. It is not safe for concurrent use.
@@ -55,8 +56,8 @@ func (r *DeviceReducer[T]) Ready(i int, g mem.Memory) {
 	r.ready(i, gradient{Memory: g, unused: g.Len() == 0})
 }
 
-// Mean returns the mean of gradient i after a successful step. The caller may modify it. The work that uses
-// it must have finished before the next Accumulate, Begin, Run or Close.
+// Mean returns the mean of gradient i after a successful step. The caller may modify it. If a non-blocking
+// stream uses it, that work must have finished before the next Accumulate, Begin, Run or Close.
 func (r *DeviceReducer[T]) Mean(i int) mem.Memory {
 	return r.means().part(r.entries[i].span).Memory
 }

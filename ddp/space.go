@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -71,7 +72,8 @@ func (hostSpace[T]) addScaled(dst array, src mem.Memory, factor float64) error {
 
 func (hostSpace[T]) close() error { return nil }
 
-// A deviceSpace is the memory of a device.
+// A deviceSpace is the memory of a device. The program may be using that memory on the default stream, so each
+// operation first waits for that stream.
 type deviceSpace struct {
 	device   reduce.Device
 	stream   reduce.Stream // nil after close
@@ -105,14 +107,14 @@ func (s *deviceSpace) clear(dst array) error {
 	if dst.Len() == 0 {
 		return nil
 	}
-	return s.finish(s.combine(s.xor, dst.Memory, dst.Memory))
+	return s.run(func() error { return s.combine(s.xor, dst.Memory, dst.Memory) })
 }
 
 func (s *deviceSpace) convert(dst, src array, factor float64) error {
 	if dst.Len() == 0 {
 		return nil
 	}
-	return s.finish(s.stream.Convert(dst.Memory, dst.element, src.Memory, src.element, factor))
+	return s.run(func() error { return s.stream.Convert(dst.Memory, dst.element, src.Memory, src.element, factor) })
 }
 
 func (s *deviceSpace) addScaled(dst array, src mem.Memory, factor float64) error {
@@ -121,10 +123,12 @@ func (s *deviceSpace) addScaled(dst array, src mem.Memory, factor float64) error
 	}
 
 	scaled := s.scaled.Slice(0, src.Len())
-	if err := s.stream.Convert(scaled, dst.element, src, dst.element, factor); err != nil {
-		return err
-	}
-	return s.finish(s.combine(s.sum, dst.Memory, scaled))
+	return s.run(func() error {
+		if err := s.stream.Convert(scaled, dst.element, src, dst.element, factor); err != nil {
+			return err
+		}
+		return s.combine(s.sum, dst.Memory, scaled)
+	})
 }
 
 // combine enqueues dst = r(dst, x).
@@ -154,9 +158,12 @@ func (s *deviceSpace) freeScaled() error {
 	return s.device.Free(scaled)
 }
 
-// finish takes the result of enqueuing an operation, and waits for that operation.
-func (s *deviceSpace) finish(err error) error {
-	if err != nil {
+// run calls enqueue once the program's earlier work has finished, and waits for the work that it enqueues.
+func (s *deviceSpace) run(enqueue func() error) error {
+	if err := accel.AwaitEarlierWork(s.device); err != nil {
+		return err
+	}
+	if err := enqueue(); err != nil {
 		return err
 	}
 	return reduce.Synchronize(s.stream)

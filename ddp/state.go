@@ -39,9 +39,9 @@ func NewTensor[T reduce.Number](name string, data []T, shape ...int) Tensor {
 //
 // The data must stay allocated until [Job.Close] has returned.
 //
-// The job does not know the program's streams. The work that uses data must have finished when
-// State.Tensors returns: synchronize there, or before each call that takes the state and before
-// [Job.Close]. The job's own copies have finished when its call returns.
+// The job's copies wait for the work on CUDA's default stream and on other blocking streams. Work that uses
+// data on a non-blocking stream must have finished when State.Tensors returns: synchronize there, or before
+// each call that takes the state and before [Job.Close]. The job's own copies have finished when its call returns.
 func NewDeviceTensor[T reduce.Number](name string, data mem.Memory, shape ...int) Tensor {
 	element := reduce.TypeOf[T]()
 	if shape == nil {

@@ -28,8 +28,12 @@
 //
 //   - A copy may access even pageable memory at any time from the call until it is complete ("API
 //     synchronization behavior"). The modes with and without delays are the two extremes.
-//   - Nothing synchronizes implicitly (cuMemFree, cuStreamDestroy). It is misuse to free, unregister, close or
-//     unload what incomplete work uses.
+//   - The legacy default stream and the blocking streams wait for each other ("Stream synchronization behavior").
+//     A synchronous copy uses the default stream, and may return before its data has reached the GPU.
+//   - It is misuse to free, unregister, close or unload what incomplete work uses. Only cuMemFree synchronizes
+//     implicitly, and only with the default stream and the blocking streams.
+//   - Certain calls invalidate the graphs that are being captured; see capture.h. So does any use of the default
+//     stream during the capture of a blocking stream.
 //   - Registered ranges do not overlap, and are pinned for one context unless they are portable
 //     (cuMemHostRegister). A copy lies within one or outside all (the runtime's notes on cudaMemcpy). It uses
 //     the shared pages that were mapped at registration. Unmapping a registered range is misuse.
@@ -40,13 +44,13 @@
 //   - Peer access has one direction and covers one context's allocations (cuCtxEnablePeerAccess). A kernel that
 //     is given other memory fails asynchronously, and the error is sticky (CUresult).
 //   - An IPC handle names the base of one live allocation. Other processes open it in one context per GPU, with
-//     a reference count (cuIpcGetMemHandle, cuIpcOpenMemHandle).
+//     a reference count (cuIpcGetMemHandle, cuIpcOpenMemHandle). Pools and the virtual memory API have no such handles.
 //   - A flush covers the memory of the current context, in one scope (cuFlushGPUDirectRDMAWrites). A DMA-BUF
 //     consists of whole host pages (cuMemGetHandleForAddressRange), which may extend beyond the allocation.
 //
-// It does not model the default stream, synchronous copies and memsets and thus SYNC_MEMOPS, calls that block
-// behind the application's kernels, concurrent threads of a kernel, reads out of bounds, limits on registers,
-// peers or BAR space, memory pools, or the end of a context. A sticky error affects the whole process.
+// It does not model the per-thread default stream, SYNC_MEMOPS, the launch of graphs, calls that block behind the
+// application's kernels, concurrent threads of a kernel, reads out of bounds, limits on registers, peers or BAR
+// space, the order of a pool's allocations, or the end of a context. A sticky error affects the whole process.
 //
 // It has eight GPUs, which run a translation of the shipped PTX. Build it with build.sh and select it
 // with LD_LIBRARY_PATH.
@@ -80,12 +84,17 @@
 #include <thread>
 #include <vector>
 
+#include "capture.h"
 #include "dma.h"
 #include "ptx.h"
 
 struct CUctx_st {
 	int device;
 	std::set<CUcontext> peers; // for which peer access is enabled; guarded by areas_mutex
+
+	// These are guarded by streams_mutex.
+	CUstream default_stream = nullptr; // created on first use
+	std::set<CUstream> blocking_streams;
 };
 
 namespace {
@@ -298,6 +307,7 @@ struct area {
 	unsigned long long id;
 	std::string handle; // that was imported, or empty
 	int references = 1;
+	bool supports_ipc = true;
 	std::deque<held_write> held; // oldest first, so the scopes never increase
 
 	// deliver moves held writes to the file, up to the last one that overlaps the n bytes at offset and is
@@ -654,8 +664,16 @@ struct CUstream_st {
 	// enqueue adds a copy or a kernel. One that accesses unflushed data runs at once, because a later flush
 	// would hide the mistake.
 	void enqueue(bool unflushed, std::function<void()> task) {
+		if (capture::is_running(this)) return;
 		const uint64_t position = queue->post(std::move(task));
 		if (unflushed) queue->wait(position);
+	}
+
+	// follow makes later work wait for the work that other has now.
+	void follow(CUstream other) {
+		const auto theirs = other->queue;
+		const uint64_t position = theirs->end();
+		if (!theirs->has_reached(position)) enqueue(false, [=] { theirs->wait(position); });
 	}
 
 	// uses notes that the work so far needs a resource, which may be null; see require_unused.
@@ -673,6 +691,7 @@ struct CUevent_st {
 	struct record {
 		std::shared_ptr<work_queue> queue; // null before the first call
 		uint64_t position;
+		CUstream captured_on = nullptr;
 	};
 
 	record latest() {
@@ -699,6 +718,51 @@ struct CUmod_st {
 	const CUcontext context = current;
 	std::deque<CUfunc_st> functions;
 };
+
+// The default stream.
+
+namespace {
+
+std::mutex &streams_mutex = *new std::mutex;
+
+bool is_default(CUstream stream) {
+	return stream == nullptr || stream == CU_STREAM_LEGACY;
+}
+
+// use_stream begins any call that takes a stream. It replaces a name of the default stream with the stream itself, and
+// enqueues the waits between that stream and the blocking ones.
+CUresult use_stream(CUstream &stream) {
+	std::lock_guard<std::mutex> lock(streams_mutex);
+	if (!is_default(stream)) {
+		const CUcontext owner = stream->context;
+		if (owner->default_stream && owner->blocking_streams.count(stream)) stream->follow(owner->default_stream);
+		return CUDA_SUCCESS;
+	}
+
+	if (!current->default_stream) current->default_stream = new CUstream_st;
+	stream = current->default_stream;
+	for (CUstream blocking : current->blocking_streams) {
+		if (capture::invalidate(blocking)) return CUDA_ERROR_STREAM_CAPTURE_IMPLICIT;
+		stream->follow(blocking);
+	}
+	return CUDA_SUCCESS;
+}
+
+#define USE_STREAM(stream) \
+	if (CUresult error = use_stream(stream)) return error
+
+// drain_blocking_streams waits for the default stream and the blocking streams of the current context.
+void drain_blocking_streams() {
+	std::vector<std::shared_ptr<work_queue>> queues;
+	{
+		std::lock_guard<std::mutex> lock(streams_mutex);
+		if (current->default_stream) queues.push_back(current->default_stream->queue);
+		for (CUstream blocking : current->blocking_streams) queues.push_back(blocking->queue);
+	}
+	for (const auto &queue : queues) queue->drain();
+}
+
+} // namespace
 
 extern "C" {
 
@@ -802,6 +866,11 @@ CUresult cuCtxSetCurrent(CUcontext context) {
 	return CUDA_SUCCESS;
 }
 
+CUresult cuCtxGetCurrent(CUcontext *context) {
+	*context = current;
+	return CUDA_SUCCESS;
+}
+
 CUresult cuCtxPushCurrent(CUcontext context) {
 	context_stack.push_back(current);
 	current = context;
@@ -847,6 +916,7 @@ CUresult cuCtxEnablePeerAccess(CUcontext peer, unsigned) {
 CUresult cuMemAlloc(CUdeviceptr *p, size_t n) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuMemAlloc);
+	UNSAFE_DURING_CAPTURE();
 	if (n == 0) return CUDA_ERROR_INVALID_VALUE;
 	if (n > GPU_MEMORY) return CUDA_ERROR_OUT_OF_MEMORY;
 
@@ -864,6 +934,8 @@ CUresult cuMemAlloc(CUdeviceptr *p, size_t n) {
 
 CUresult cuMemFree(CUdeviceptr p) {
 	REQUIRE_CONTEXT();
+	UNSAFE_DURING_CAPTURE();
+	drain_blocking_streams();
 	require_unused((void *)p, "cuMemFree of memory in use");
 	if (!unmap_area(p, /*is_owner=*/true)) return CUDA_ERROR_INVALID_VALUE;
 	unreleased(MEMORY)--;
@@ -906,6 +978,7 @@ char *fakedriver_backing(CUdeviceptr p, size_t n) {
 CUresult cuMemHostRegister(void *p, size_t n, unsigned flags) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuMemHostRegister);
+	UNSAFE_DURING_CAPTURE();
 	if (n == 0 || !is_mapped((uintptr_t)p, n)) return CUDA_ERROR_INVALID_VALUE;
 
 	std::lock_guard<std::mutex> lock(registrations_mutex);
@@ -924,6 +997,7 @@ CUresult cuMemHostRegister(void *p, size_t n, unsigned flags) {
 
 CUresult cuMemHostUnregister(void *p) {
 	REQUIRE_CONTEXT();
+	UNSAFE_DURING_CAPTURE();
 	require_unused(p, "cuMemHostUnregister of memory in use");
 
 	std::lock_guard<std::mutex> lock(registrations_mutex);
@@ -943,6 +1017,7 @@ CUresult cuMemHostUnregister(void *p) {
 CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream stream) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuMemcpyHtoDAsync);
+	USE_STREAM(stream);
 	char *to = to_backing(dst, n, BY_COPY);
 	const host_range from = find_host_range(src, n);
 	if (!to || !from.pages) return CUDA_ERROR_INVALID_VALUE;
@@ -960,6 +1035,7 @@ CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream 
 CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream stream) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuMemcpyDtoHAsync);
+	USE_STREAM(stream);
 	char *from = to_backing(src, n, BY_COPY);
 	const host_range to = find_host_range(dst, n);
 	if (!from || !to.pages) return CUDA_ERROR_INVALID_VALUE;
@@ -976,6 +1052,7 @@ CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream stream
 CUresult cuMemcpyDtoDAsync(CUdeviceptr dst, CUdeviceptr src, size_t n, CUstream stream) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuMemcpyDtoDAsync);
+	USE_STREAM(stream);
 	char *to = to_backing(dst, n, BY_COPY);
 	char *from = to_backing(src, n, BY_COPY);
 	if (!to || !from) return CUDA_ERROR_INVALID_VALUE;
@@ -1003,11 +1080,14 @@ CUresult cuCtxGetStreamPriorityRange(int *least, int *greatest) {
 	return CUDA_SUCCESS;
 }
 
-CUresult cuStreamCreate(CUstream *stream, unsigned) {
+CUresult cuStreamCreate(CUstream *stream, unsigned flags) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuStreamCreate);
 	unreleased(STREAMS)++;
 	*stream = new CUstream_st;
+
+	std::lock_guard<std::mutex> lock(streams_mutex);
+	if (!(flags & CU_STREAM_NON_BLOCKING)) current->blocking_streams.insert(*stream);
 	return CUDA_SUCCESS;
 }
 
@@ -1020,20 +1100,45 @@ CUresult cuStreamCreateWithPriority(CUstream *stream, unsigned flags, int priori
 CUresult cuStreamWaitEvent(CUstream stream, CUevent event, unsigned) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuStreamWaitEvent);
+	USE_STREAM(stream);
 	add(STREAM_WAITS, 1);
 	const auto record = event->latest(); // later calls of cuEventRecord do not affect this wait
 	if (record.queue) stream->queue->post([=] { record.queue->wait(record.position); });
 	return CUDA_SUCCESS;
 }
 
+CUresult cuStreamIsCapturing(CUstream stream, CUstreamCaptureStatus *status) {
+	REQUIRE_CONTEXT();
+	*status = capture::is_running(stream) ? CU_STREAM_CAPTURE_STATUS_ACTIVE : CU_STREAM_CAPTURE_STATUS_NONE;
+	if (!is_default(stream)) return CUDA_SUCCESS;
+
+	std::lock_guard<std::mutex> lock(streams_mutex);
+	const auto &blocking = current->blocking_streams;
+	return std::any_of(blocking.begin(), blocking.end(), capture::is_running) ? CUDA_ERROR_STREAM_CAPTURE_IMPLICIT : CUDA_SUCCESS;
+}
+
+CUresult cuStreamQuery(CUstream stream) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuStreamQuery);
+	UNSAFE_DURING_CAPTURE();
+	USE_STREAM(stream);
+	return stream->queue->poll(stream->queue->end()) ? sticky_error.load() : CUDA_ERROR_NOT_READY;
+}
+
 CUresult cuStreamSynchronize(CUstream stream) {
 	REQUIRE_CONTEXT();
+	UNSAFE_DURING_CAPTURE();
+	USE_STREAM(stream);
 	stream->queue->drain();
 	return sticky_error;
 }
 
 CUresult cuStreamDestroy(CUstream stream) {
 	REQUIRE_CONTEXT();
+	{
+		std::lock_guard<std::mutex> lock(streams_mutex);
+		stream->context->blocking_streams.erase(stream);
+	}
 
 	// Incomplete work stays so until something waits for it, so such a stream keeps its thread for good.
 	if (stream->queue->has_reached(stream->queue->end())) {
@@ -1067,6 +1172,7 @@ CUresult cuEventDestroy(CUevent event) {
 CUresult cuEventRecord(CUevent event, CUstream stream) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuEventRecord);
+	USE_STREAM(stream);
 	if (event->context != stream->context) return CUDA_ERROR_INVALID_HANDLE;
 
 	// Package cuda records the events of its markers as soon as it has created them.
@@ -1074,6 +1180,10 @@ CUresult cuEventRecord(CUevent event, CUstream stream) {
 	if (is_of_application && has_fault("wait-event-ignored")) return CUDA_SUCCESS;
 
 	add(EVENT_RECORDS, 1);
+	if (capture::is_running(stream)) {
+		event->set({nullptr, 0, stream});
+		return CUDA_SUCCESS;
+	}
 	event->set({stream->queue, stream->queue->post([] {})});
 	return CUDA_SUCCESS;
 }
@@ -1081,9 +1191,14 @@ CUresult cuEventRecord(CUevent event, CUstream stream) {
 CUresult cuEventQuery(CUevent event) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuEventQuery);
+	const auto record = event->latest();
+	if (record.captured_on) {
+		capture::invalidate(record.captured_on);
+		return CUDA_ERROR_CAPTURED_EVENT;
+	}
+	UNSAFE_DURING_CAPTURE();
 	if (has_fault("event-ignored")) return CUDA_SUCCESS;
 
-	const auto record = event->latest();
 	const bool completed = !record.queue || record.queue->poll(record.position);
 	return completed ? sticky_error.load() : CUDA_ERROR_NOT_READY;
 }
@@ -1100,7 +1215,7 @@ CUresult cuIpcGetMemHandle(CUipcMemHandle *handle, CUdeviceptr p) {
 	if (entry == areas.end() || has_fault("export-refused")) return CUDA_ERROR_INVALID_VALUE;
 
 	const area &a = entry->second;
-	if (!a.handle.empty()) return CUDA_ERROR_INVALID_VALUE;
+	if (!a.handle.empty() || !a.supports_ipc) return CUDA_ERROR_INVALID_VALUE;
 
 	memset(handle, 0, sizeof *handle);
 	snprintf(handle->reserved, sizeof handle->reserved, IPC_HANDLE_FORMAT, getpid(), a.fd, inode_of(a.fd),
@@ -1251,6 +1366,7 @@ CUresult cuMemGetHandleForAddressRange(void *handle, CUdeviceptr p, size_t n, CU
 CUresult cuModuleLoadData(CUmodule *module, const void *image) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuModuleLoadData);
+	UNSAFE_DURING_CAPTURE();
 	if (strcmp((const char *)image, ptx::source) != 0) return CUDA_ERROR_INVALID_PTX; // run build.sh again
 	unreleased(MODULES)++;
 	*module = new CUmod_st;
@@ -1281,6 +1397,7 @@ CUresult cuLaunchKernel(CUfunction function, unsigned blocks, unsigned, unsigned
                         unsigned, CUstream stream, void **parameters, void **) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuLaunchKernel);
+	USE_STREAM(stream);
 	const unsigned MAX_THREADS = 1024;
 	if (blocks == 0 || blocks > INT_MAX || threads == 0 || threads > MAX_THREADS) return CUDA_ERROR_INVALID_VALUE;
 	if (function->module->context != current || stream->context != current) return CUDA_ERROR_INVALID_HANDLE;
@@ -1324,3 +1441,5 @@ CUresult cuLaunchKernel(CUfunction function, unsigned blocks, unsigned, unsigned
 }
 
 } // extern "C"
+
+#include "application.h"

@@ -132,7 +132,7 @@ func (b *blamer) stage() string {
 	peer := b.ops.WaitingFor()
 	switch {
 	case peer == b.rank && b.ops.Running() != 0: // a collective that waits for its own rank waits for the GPU
-		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", b.self())
+		return fmt.Sprintf("rank %d was waiting for its GPU's default stream or Request.WaitEvent", b.self())
 	case peer >= 0:
 		return b.waitingStage(peer)
 	}

@@ -429,7 +429,7 @@ func (s survey) describeEnd(end *link) string {
 	case end.status == nil:
 		omission = fmt.Sprintf("no response from rank %d (stopped, overloaded or unreachable)", rank)
 	case isCollective && end.status.Running != 0 && end.status.Waiting >= 0:
-		omission = fmt.Sprintf("Request.WaitEvent has not completed on rank %d", rank)
+		omission = fmt.Sprintf("the GPU's default stream or Request.WaitEvent has not completed on rank %d", rank)
 	case isCollective && end.status.Running != 0:
 		omission = fmt.Sprintf("still in %s #%d on rank %d", end.status.Op, end.status.Running, rank)
 	case isCollective && isDirect:

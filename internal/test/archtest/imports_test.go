@@ -30,7 +30,7 @@ var layers = []layer{
 	{"transports and devices", []string{"transport/...", "verbs", "cuda/..."}},
 	{"placement", []string{"placement/...", "internal/plan/calibration"}},
 	{"API", []string{"allreduce/..."}},
-	{"applications", []string{"ddp/...", "bench/...", "sim/...", "observe/...", "internal/diagnose", "examples/..."}},
+	{"applications", []string{"gpu", "ddp/...", "bench/...", "sim/...", "observe/...", "internal/diagnose", "examples/..."}},
 	{"commands", []string{"cmd/..."}},
 }
 
@@ -52,7 +52,7 @@ var testSupport = []string{
 }
 
 // cgoPackages lists the packages that may import "C".
-var cgoPackages = []string{"cmd/ringo/internal/gpustate", "cuda", "internal/net/ibv"}
+var cgoPackages = []string{"cmd/ringo/internal/gpustate", "cuda", "internal/net/ibv", "internal/test/cudatest"}
 
 // matches reports whether a pattern of layers or testSupport includes pkg.
 func matches(pattern, pkg string) bool {

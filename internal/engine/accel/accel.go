@@ -1,0 +1,48 @@
+// Package accel orders Ringo's work on an accelerator after that of the program, and defines the errors by which a
+// device rejects a call although it still works.
+package accel
+
+import (
+	"errors"
+
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+var (
+	// ErrNotAllocated is the error of reduce.Device.AllocationID for an address outside the device's allocations.
+	ErrNotAllocated = errors.New("the memory was freed, or is not on a GPU")
+	// ErrCaptured is the error of reduce.Device.QueryEvent for an event that belongs to the capture of a graph.
+	ErrCaptured = errors.New("the call cannot be captured in a CUDA graph; make it before or after the capture")
+)
+
+// A defaultStreamer is a device with a default stream, such as a cuda.Device.
+type defaultStreamer interface {
+	DefaultStreamEvent() reduce.Event
+}
+
+// EarlierWork returns an event that completes after the work that is now on the default stream of d. It returns nil if
+// there is no such work, or no such stream.
+func EarlierWork(d reduce.Device) reduce.Event {
+	if d, ok := d.(defaultStreamer); ok {
+		return d.DefaultStreamEvent()
+	}
+	return nil
+}
+
+// AwaitEarlierWork polls until the work that is now on the default stream of d has finished, or d has failed.
+func AwaitEarlierWork(d reduce.Device) error {
+	event := EarlierWork(d)
+	if event == nil {
+		return nil
+	}
+
+	var pacer spinwait.Pacer
+	for {
+		completed, err := d.QueryEvent(event)
+		if completed || err != nil {
+			return err
+		}
+		pacer.Pause()
+	}
+}
