@@ -92,6 +92,17 @@ lint: ## run golangci-lint, actionlint and ShellCheck (needs micromamba)
 	.ci/env shellcheck .ci/* bench/study.sh
 	.ci/env shellcheck --severity=warning $$(git ls-files '*.sh')
 
+.PHONY: test-gpu
+test-gpu: gpu-checks ## check Ringo on a real GPU (at most 5 min)
+	out/gpu-checks/check-gpu.sh
+
+.PHONY: gpu-checks
+gpu-checks: export CGO_ENABLED = 1
+gpu-checks: ## build those checks in out/gpu-checks, for a machine without Go
+	$(NO_ETCD) go build -buildvcs=$(VCS) -ldflags='-s -w' -o out/gpu-checks/ ./cmd/ringo ./cmd/arbench ./examples/gpusum
+	$(NO_ETCD) go test -c -vet=off -ldflags='-s -w' -o out/gpu-checks/ ./cuda ./gpu
+	cp cuda/check-gpu.sh out/gpu-checks/
+
 ##@ Measurements
 
 .PHONY: bench

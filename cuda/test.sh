@@ -3,7 +3,8 @@
 #
 #   test.sh              run all sections
 #   test.sh SECTION...   run some of: assemble rules unit latency collectives faults doctor peers rdma cuda12
-#   test.sh --gpu        run unit and collectives with the real driver
+#
+# make test-gpu runs the checks for a real GPU.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source .ci/env
@@ -52,8 +53,8 @@ rules() {
 }
 
 unit() {
-  echo "== package cuda"
-  go test -count 1 -vet off ./cuda/...
+  echo "== packages cuda and gpu"
+  go test -count 1 -vet off ./cuda/... ./gpu
   check_leaks
 }
 
@@ -171,10 +172,6 @@ peers() {
   bench/peers/test.sh
 }
 
-if [ "$*" = --gpu ]; then
-  set -- unit collectives
-else
-  use_fake_driver 13
-fi
+use_fake_driver 13
 [ $# -gt 0 ] || set -- assemble rules unit latency collectives faults doctor peers rdma cuda12
 for section; do "$section"; done
