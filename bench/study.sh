@@ -18,7 +18,7 @@ measure() {
   go test -count 1 -v -timeout 30m "$@" || failed=1
 }
 
-# compare_with_peers FLAG... runs arbench vs, and also writes out/vs-STUDY.md, .csv and .json. No study uses
+# compare_with_peers FLAG... runs arbench vs, and also writes out/vs-STUDY.md, .csv and .json. It does not use
 # --restart, because rounds of the same processes are not independent, which makes the intervals too narrow.
 compare_with_peers() {
   GOFLAGS='' make -s build peers >&2
@@ -198,6 +198,21 @@ study_tls() {
   out/arbench compare --alpha 0.05 out/tls/{true,false} || [ $? = 1 ]
 }
 
+# compare_with_nccl FLAG... measures an AllReduce on GPU buffers. NCCL takes seconds to start, so each process runs three
+# rounds. The page shows no intervals for them.
+compare_with_nccl() {
+  bin/arbench vs nccl --rounds 6 --restart 3 --limit 20s "$@" || failed=1
+}
+
+# ranks that share one GPU, within a host and over TCP, next to NCCL (a GPU and NCCL 2.30; 3 min)
+study_gpu() {
+  GOFLAGS='' make -s build >&2
+  make -s -C bench/peers nccl >&2
+
+  compare_with_nccl -np 2,8 --sizes 1K,16K,256K,4M,64M,256M --only default
+  compare_with_nccl -np 2 -t tcp --sizes 1K,16K,256K,4M,64M
+}
+
 # the time from a fault until the job has recovered (root; under 5 min)
 study_failures() {
   make -s setup FOR=gate
@@ -247,8 +262,12 @@ study_viewer() {
   npm --prefix observe/view/web run -s bench
 }
 
-# describe_machine prints the CPUs, the kernel and the Go version.
+# describe_machine prints the CPUs, the kernel and the Go version, and the GPU for a study that needs one.
 describe_machine() {
+  if [ "$study" = gpu ]; then
+    nvidia-smi -i 0 --query-gpu=name,driver_version --format=csv,noheader | awk -F ', ' '{ printf "one %s (driver %s), ", $1, $2 }'
+  fi
+
   local model kind=CPUs
   model=$(sed -n '/^model name/{s/.*: //p;q}' /proc/cpuinfo)
   if grep -qw hypervisor /proc/cpuinfo; then

@@ -7,6 +7,7 @@
 
 #include <cstdio>
 #include <string>
+#include <thread>
 
 #include "ptx.h"
 
@@ -122,6 +123,50 @@ void test_contexts() {
 	CHECK(!fakedriver_backing(theirs, SIZE));
 }
 
+void test_default_stream() {
+	const CUdeviceptr p = allocate();
+	const auto first_byte = [&] { return *fakedriver_backing(p, 1); };
+	CUstream blocking;
+	OK(cuStreamCreate(&blocking, CU_STREAM_DEFAULT));
+
+	const char one = 1;
+	OK(cuMemcpyHtoD(p, &one, 1));
+	OK(cuStreamSynchronize(stream));
+	CHECK(first_byte() != 1);
+	OK(cuStreamSynchronize(blocking));
+	CHECK(first_byte() == 1);
+
+	OK(cuMemsetD32Async(p, 2, 1, blocking));
+	CHECK(cuStreamQuery(CU_STREAM_LEGACY) == CUDA_ERROR_NOT_READY);
+	OK(cuStreamSynchronize(CU_STREAM_LEGACY));
+	CHECK(first_byte() == 2);
+}
+
+// survives reports whether a capture stays valid while another thread, which has the given mode, makes a call.
+bool survives(unsigned stream_flags, CUstreamCaptureMode mode, void (*call)()) {
+	CUstream captured;
+	OK(cuStreamCreate(&captured, stream_flags));
+	OK(cuStreamBeginCapture(captured, CU_STREAM_CAPTURE_MODE_GLOBAL));
+	std::thread([&] {
+		OK(cuCtxSetCurrent(context));
+		OK(cuThreadExchangeStreamCaptureMode(&mode));
+		call();
+	}).join();
+
+	CUgraph graph;
+	return cuStreamEndCapture(captured, &graph) == CUDA_SUCCESS;
+}
+
+void test_captures() {
+	const auto query_own = [] { cuStreamQuery(stream); };
+	const auto query_default = [] { cuStreamQuery(CU_STREAM_LEGACY); };
+
+	CHECK(!survives(CU_STREAM_NON_BLOCKING, CU_STREAM_CAPTURE_MODE_GLOBAL, query_own));
+	CHECK(survives(CU_STREAM_NON_BLOCKING, CU_STREAM_CAPTURE_MODE_RELAXED, query_own));
+	CHECK(survives(CU_STREAM_NON_BLOCKING, CU_STREAM_CAPTURE_MODE_RELAXED, query_default));
+	CHECK(!survives(CU_STREAM_DEFAULT, CU_STREAM_CAPTURE_MODE_RELAXED, query_default));
+}
+
 // This loses the device, so it runs last.
 void test_kernel_on_host_memory() {
 	CUmodule module;
@@ -151,6 +196,8 @@ int main() {
 	test_no_implicit_synchronization();
 	test_bounds();
 	test_contexts();
+	test_default_stream();
+	test_captures();
 	test_kernel_on_host_memory();
 	return failures > 0;
 }
