@@ -32,7 +32,7 @@ func (r *rank) writers() []writer {
 		{"default stream", func(x gpu.Array[float32], value float32) { r.fillSlowly(cudatest.DefaultStream, x, value) }},
 		{"blocking stream", func(x gpu.Array[float32], value float32) { r.fillSlowly(blocking, x, value) }},
 		{"cudaMemcpy", func(x gpu.Array[float32], value float32) {
-			r.program.Memcpy(x.Memory(), slices.Repeat([]float32{value}, x.Len()))
+			require.NoError(r.t, cudatest.Memcpy(x.Memory(), slices.Repeat([]float32{value}, x.Len())))
 		}},
 	}
 }

@@ -2,40 +2,12 @@
 
 package cudatest
 
-/*
-#cgo LDFLAGS: -ldl
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <stdint.h>
-#include <stdlib.h>
-#include <unistd.h>
-
-// All parameters of the driver's functions fit in a register, and a function ignores the registers that it has no use for.
-static int call(void *function, uintptr_t a, uintptr_t b, uintptr_t c, uintptr_t d, uintptr_t e) {
-	return ((int (*)(uintptr_t, uintptr_t, uintptr_t, uintptr_t, uintptr_t))function)(a, b, c, d, e);
-}
-
-static void *lookup(const char *name) { return dlsym(RTLD_DEFAULT, name); }
-
-static void sleep_for(void *microseconds) { usleep((uintptr_t)microseconds); }
-static uintptr_t sleep_function(void) { return (uintptr_t)sleep_for; }
-
-static void read_pipe(void *fd) {
-	char byte;
-	while (read((uintptr_t)fd, &byte, 1) < 0) {}
-	close((uintptr_t)fd);
-}
-static uintptr_t read_function(void) { return (uintptr_t)read_pipe; }
-*/
-import "C"
-
 import (
 	"math"
 	"runtime"
 	"syscall"
 	"testing"
 	"time"
-	"unsafe"
 
 	"github.com/stretchr/testify/require"
 
@@ -47,6 +19,7 @@ type Program struct {
 	t       testing.TB
 	ordinal int
 	context uintptr
+	pinner  runtime.Pinner // of the arguments that are pointers
 }
 
 // A Stream is a CUstream.
@@ -78,62 +51,34 @@ const (
 // Package cuda must have that GPU open until the end of t, when the resources of the Program are released.
 func NewProgram(t testing.TB, ordinal int) *Program {
 	runtime.LockOSThread()
-	p := &Program{t: t, ordinal: ordinal}
-	p.context = p.create("cuDevicePrimaryCtxRetain", uintptr(ordinal))
-	p.must("cuDevicePrimaryCtxRelease_v2", uintptr(ordinal))
-	p.must("cuCtxSetCurrent", p.context)
+	context, err := primaryContext(uintptr(ordinal))
+	require.NoError(t, err)
+
+	p := &Program{t: t, ordinal: ordinal, context: context}
+	t.Cleanup(p.pinner.Unpin)
+	p.must("cuCtxSetCurrent", context)
 	return p
 }
 
-// call calls a function of the driver, and returns its CUresult.
-func (p *Program) call(name string, arguments ...uintptr) int {
-	cName := C.CString(name)
-	defer C.free(unsafe.Pointer(cName))
-	function := C.lookup(cName)
-	require.True(p.t, function != nil, "the driver lacks %s", name)
-
-	var a [5]C.uintptr_t
-	for i, argument := range arguments {
-		a[i] = C.uintptr_t(argument)
-	}
-	return int(C.call(function, a[0], a[1], a[2], a[3], a[4]))
-}
-
 func (p *Program) must(name string, arguments ...uintptr) {
-	require.Zero(p.t, p.call(name, arguments...), name)
+	require.NoError(p.t, call(name, arguments...))
 }
 
-// create calls a function whose first parameter points to its result.
 func (p *Program) create(name string, arguments ...uintptr) uintptr {
-	result := make([]uintptr, 1)
-	p.must(name, append([]uintptr{pin(p.t, result)}, arguments...)...)
-	return result[0]
-}
-
-// pin returns the address of values, which stays valid until the end of t.
-func pin[T any](t testing.TB, values []T) uintptr {
-	pinner := new(runtime.Pinner)
-	pinner.Pin(&values[0])
-	t.Cleanup(pinner.Unpin)
-	return mem.Of(values).Address()
+	result, err := create(name, arguments...)
+	require.NoError(p.t, err)
+	return result
 }
 
 // atCleanup makes a call at the end of the test, which runs on another thread.
 func (p *Program) atCleanup(name string, arguments ...uintptr) {
-	p.t.Cleanup(func() {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-
-		p.must("cuCtxPushCurrent_v2", p.context)
-		p.must(name, arguments...)
-		p.create("cuCtxPopCurrent_v2")
-	})
+	p.t.Cleanup(func() { require.NoError(p.t, callIn(p.context, name, arguments...)) })
 }
 
 // ThreadSettings returns the current context and the capture mode of the thread.
 func (p *Program) ThreadSettings() [2]uintptr {
 	mode := p.create("cuThreadExchangeStreamCaptureMode")
-	p.must("cuThreadExchangeStreamCaptureMode", pin(p.t, []uintptr{mode}))
+	p.must("cuThreadExchangeStreamCaptureMode", pin(&p.pinner, []uintptr{mode}))
 	return [2]uintptr{p.create("cuCtxGetCurrent"), mode}
 }
 
@@ -154,25 +99,20 @@ func (p *Program) Record(s Stream) uintptr {
 
 // Delay enqueues work that takes the time d.
 func (p *Program) Delay(s Stream, d time.Duration) {
-	p.must("cuLaunchHostFunc", uintptr(s), uintptr(C.sleep_function()), uintptr(d.Microseconds()))
+	p.must("cuLaunchHostFunc", uintptr(s), sleepFunction, uintptr(d.Microseconds()))
 }
 
 // Block enqueues work that lasts until unblock is called.
 func (p *Program) Block(s Stream) (unblock func()) {
 	var pipe [2]int
 	require.NoError(p.t, syscall.Pipe2(pipe[:], syscall.O_CLOEXEC))
-	p.must("cuLaunchHostFunc", uintptr(s), uintptr(C.read_function()), uintptr(pipe[0]))
+	p.must("cuLaunchHostFunc", uintptr(s), readFunction, uintptr(pipe[0]))
 	return func() { require.NoError(p.t, syscall.Close(pipe[1])) }
 }
 
 // Fill enqueues work that sets each float32 in m to value.
 func (p *Program) Fill(s Stream, m mem.Memory, value float32) {
 	p.must("cuMemsetD32Async", m.Address(), uintptr(math.Float32bits(value)), uintptr(m.Len()/4), uintptr(s))
-}
-
-// Memcpy copies pageable memory to the GPU, as cudaMemcpy does.
-func (p *Program) Memcpy(dst mem.Memory, src []float32) {
-	p.must("cuMemcpyHtoD_v2", dst.Address(), pin(p.t, src), uintptr(dst.Len()))
 }
 
 // BeginCapture begins to capture a graph on s.
@@ -183,7 +123,7 @@ func (p *Program) BeginCapture(s Stream, mode CaptureMode) {
 // EndCapture ends the capture on s, and reports whether it has produced a graph.
 func (p *Program) EndCapture(s Stream) bool {
 	graph := make([]uintptr, 1)
-	if p.call("cuStreamEndCapture", uintptr(s), pin(p.t, graph)) != 0 {
+	if call("cuStreamEndCapture", uintptr(s), pin(&p.pinner, graph)) != nil {
 		return false
 	}
 	p.must("cuGraphDestroy", graph[0])
@@ -213,11 +153,11 @@ func (p *Program) AllocVirtual(n int) uintptr {
 	p.atCleanup("cuMemAddressFree", address, size)
 
 	for start := address; start < address+size; start += granule {
-		handle := p.create("cuMemCreate", granule, pin(p.t, properties), 0)
+		handle := p.create("cuMemCreate", granule, pin(&p.pinner, properties), 0)
 		p.must("cuMemMap", start, granule, 0, handle, 0)
 		p.must("cuMemRelease", handle) // the mapping keeps the memory
 		p.atCleanup("cuMemUnmap", start, granule)
 	}
-	p.must("cuMemSetAccess", address, size, pin(p.t, access), 1)
+	p.must("cuMemSetAccess", address, size, pin(&p.pinner, access), 1)
 	return address
 }

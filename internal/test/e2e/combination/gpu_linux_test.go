@@ -1,10 +1,10 @@
 package combination
 
 import (
-	"errors"
-
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cuda"
+	gpuarray "github.com/ringo-ccl/ringo/gpu"
+	"github.com/ringo-ccl/ringo/internal/test/cudatest"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -14,7 +14,7 @@ import (
 type gpu interface {
 	reduce.Device
 	configure(*allreduce.Config)
-	// hostView returns a slice for the contents of m. The two are equal after upload or download.
+	// hostView returns a slice for the contents of m. Operations see them as equal after upload or download.
 	hostView(m mem.Memory) []float32
 	// upload and download do nothing for a buffer in host memory.
 	upload(*buffer) error
@@ -29,11 +29,7 @@ func openGPU(onCluster bool) (gpu, error) {
 	}
 
 	device, err := cuda.OpenLocal()
-	if err != nil {
-		return nil, err
-	}
-	stream, err := device.NewStream()
-	return cudaGPU{Device: device, stream: stream}, err
+	return cudaGPU{device}, err
 }
 
 // A simulatedGPU needs no driver, and lets the test access its memory directly.
@@ -48,33 +44,28 @@ func (simulatedGPU) upload(*buffer) error              { return nil }
 func (simulatedGPU) download(*buffer) error            { return nil }
 func (g simulatedGPU) close() error                    { return g.Close() }
 
-// A cudaGPU uses the fake driver.
-type cudaGPU struct {
-	cuda.Device
-	stream reduce.Stream
-}
+// A cudaGPU uses the fake driver. Its uploads stay on the default stream until an operation waits for that stream.
+type cudaGPU struct{ cuda.Device }
 
 func (g cudaGPU) configure(c *allreduce.Config) { c.Device = g.Device }
 func (cudaGPU) hostView(m mem.Memory) []float32 { return make([]float32, m.Len()/elementSize) }
-func (g cudaGPU) close() error                  { return errors.Join(g.stream.Close(), g.Close()) }
+func (g cudaGPU) close() error                  { return g.Close() }
 
-func (g cudaGPU) upload(b *buffer) error {
+func (cudaGPU) upload(b *buffer) error {
 	if !b.onDevice() {
 		return nil
 	}
-	return g.copy(b.memory, mem.Of(b.values))
+	return cudatest.Memcpy(b.memory, b.values)
 }
 
 func (g cudaGPU) download(b *buffer) error {
 	if !b.onDevice() {
 		return nil
 	}
-	return g.copy(mem.Of(b.values), b.memory)
-}
 
-func (g cudaGPU) copy(dst, src mem.Memory) error {
-	if err := g.stream.Copy(dst, src); err != nil {
+	array, err := gpuarray.At[float32](g.Device, b.memory.Address(), len(b.values))
+	if err != nil {
 		return err
 	}
-	return reduce.Synchronize(g.stream)
+	return array.Download(b.values)
 }
