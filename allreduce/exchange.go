@@ -36,6 +36,7 @@ func Exchange[T any](ctx context.Context, g *Group, parts [][]T) ([][]T, error) 
 		problem = fmt.Errorf("got %d parts, want %d (one per rank)", len(parts), g.size)
 	}
 	if reduce.TypeOf[T]() != 0 {
+		c.typ = c.typ.layout
 		return exchangeMemory(ctx, c, parts, problem)
 	}
 

@@ -14,21 +14,26 @@ const MaxValueSize = 1 << 30
 // BroadcastValue returns a copy of root's value on every rank. The other ranks ignore their value argument. T and
 // root must be the same on all ranks.
 //
-// The value is copied with [encoding/gob]. The result belongs to the caller, and shares no memory with value. Root
-// decodes its result too, so all ranks get equal values even where gob does not preserve the original:
+// The value is copied with [encoding/gob], and arrives whole or not at all. Ringo restores what gob alone would
+// change, such as a pointer to zero or the zone of a time. The result belongs to the caller, and shares no memory with
+// value, even on root. Two pointers to one variable arrive as pointers to two equal variables. A type with a method
+// GobEncode or MarshalBinary decides itself what belongs to its value.
 //
-//   - Fields that are unexported, or are channels or functions, arrive as zero values.
-//   - An empty slice, and a field that points to a zero number, bool or string, arrive as nil.
-//   - Two pointers to one variable arrive as pointers to two variables.
-//   - A struct that embeds a type with its own encoding, such as [time.Time], inherits that encoding. Its other
-//     fields arrive as zero values, unless you give the embedded field a name.
-//
-// All ranks must pass the types that an interface holds to [encoding/gob.Register].
+// All ranks must pass the types that an interface holds to [encoding/gob.Register], except for the basic types, their
+// slices, and the types that [encoding/json] stores in an interface.
 //
 // If any rank passes an invalid root, or cannot encode or decode the value, all ranks get an [ErrInvalid] that names
-// that rank, and the group remains usable. That includes a nil pointer, a value that contains itself, one that is
-// nested more than 100,000 levels deep (an interface counts as ten), an encoding of more than [MaxValueSize] bytes,
-// and a panic in a method such as GobEncode. If the ranks differ in T or root, the group is aborted with
+// that rank, and the group remains usable. If a part of the value cannot be encoded, the error gives its path, such as
+// value.Layers[2].rate. That applies to:
+//
+//   - a field that is unexported, or is a channel or a function, unless it is zero
+//   - an error from [errors.New] or [fmt.Errorf], whose text you can send instead
+//   - a nil pointer that is not a field of a struct, and a pointer in the key of a map
+//   - the other fields of a struct that inherits the encoding of an embedded type, such as [time.Time]
+//   - a value that contains itself, or is nested more than 100,000 levels deep (an interface counts as ten)
+//   - a method such as GobEncode that fails or panics
+//
+// The encoding may have at most [MaxValueSize] bytes. If the ranks differ in T or root, the group is aborted with
 // [ErrMismatch]. Types are the same if they have the same name and structure, so the ranks may run different
 // programs.
 //

@@ -26,8 +26,6 @@ type document struct {
 	Children []*document
 	Extra    any
 	Count    *int
-
-	parent *document
 }
 
 // A fragileValue fails in the way that it names.
@@ -58,13 +56,6 @@ func (v *fragileValue) GobDecode(data []byte) error {
 	return nil
 }
 
-// registerTypes registers the types that the tests put in interfaces.
-func registerTypes() {
-	gob.Register(map[string]any{})
-	gob.Register([]any{})
-	gob.Register(&document{})
-}
-
 // valueCalls returns each call that takes a Go value, as a function of this rank's value. In all of them, the value
 // of rank from reaches another rank, and every rank takes part.
 func valueCalls[T any](from int) map[string]func(context.Context, *allreduce.Group, T) error {
@@ -90,15 +81,15 @@ func valueCalls[T any](from int) map[string]func(context.Context, *allreduce.Gro
 	}
 }
 
-// checkCopy checks that each call turns value into want, on the sender too.
-func checkCopy[T any](ctx context.Context, t *testing.T, g *allreduce.Group, value, want T) {
+// checkCopy checks that each call delivers value, on the sender too.
+func checkCopy[T any](ctx context.Context, t *testing.T, g *allreduce.Group, value T) {
 	got, err := allreduce.BroadcastValue(ctx, g, value, g.Size()-1)
 	assert.NoError(t, err)
-	assert.Equal(t, want, got)
+	assert.Equal(t, value, got)
 
 	all, err := allreduce.AllGatherValue(ctx, g, value)
 	assert.NoError(t, err)
-	assert.Equal(t, slices.Repeat([]T{want}, g.Size()), all)
+	assert.Equal(t, slices.Repeat([]T{value}, g.Size()), all)
 
 	// The send of a large value waits for its receive.
 	next, previous := ringNeighbors(g)
@@ -107,34 +98,28 @@ func checkCopy[T any](ctx context.Context, t *testing.T, g *allreduce.Group, val
 	got, status, err := allreduce.RecvValue[T](ctx, g, allreduce.AnySource, allreduce.AnyTag)
 	assert.NoError(t, <-sent)
 	assert.NoError(t, err)
-	assert.Equal(t, want, got)
+	assert.Equal(t, value, got)
 	assert.Equal(t, previous, status.Source)
 	assert.Equal(t, 7, status.Tag)
 }
 
 func TestValuesOfManyTypes(t *testing.T) {
-	registerTypes()
 	shared := &document{Title: "shared"}
 	tree := document{Words: map[string]int{"a": 0}, Children: []*document{shared, shared}, Extra: []any{1, "b"}, Count: new(1)}
 	date := time.Date(2020, 1, 2, 3, 4, 5, 6, time.UTC)
 
-	// gob never sees this cycle.
-	lossy := &document{Title: "lossy", Children: []*document{}, Count: new(0)}
-	lossy.parent = lossy
-
 	for _, ranks := range []int{1, 3} {
 		requireNoErrors(t, runGroup(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-			checkCopy(ctx, t, g, 0, 0)
-			checkCopy(ctx, t, g, "text", "text")
-			checkCopy(ctx, t, g, struct{}{}, struct{}{})
-			checkCopy(ctx, t, g, []int{}, nil)
-			checkCopy(ctx, t, g, date, date)
-			checkCopy(ctx, t, g, big.NewInt(-5), big.NewInt(-5))
-			checkCopy[any](ctx, t, g, 1.5, 1.5)
-			checkCopy[any](ctx, t, g, nil, nil)
-			checkCopy(ctx, t, g, document{}, document{})
-			checkCopy(ctx, t, g, tree, tree)
-			checkCopy(ctx, t, g, lossy, &document{Title: "lossy"})
+			checkCopy(ctx, t, g, 0)
+			checkCopy(ctx, t, g, "text")
+			checkCopy(ctx, t, g, struct{}{})
+			checkCopy(ctx, t, g, []int{})
+			checkCopy(ctx, t, g, date)
+			checkCopy(ctx, t, g, big.NewInt(-5))
+			checkCopy[any](ctx, t, g, 1.5)
+			checkCopy[any](ctx, t, g, nil)
+			checkCopy(ctx, t, g, document{})
+			checkCopy(ctx, t, g, tree)
 			return nil
 		}))
 	}
@@ -175,7 +160,7 @@ func checkBadValue[T any](t *testing.T, good, bad T, want string) {
 		}
 
 		checkBadMessage(ctx, t, g, bad, culprit, want)
-		checkCopy(ctx, t, g, good, good)
+		checkCopy(ctx, t, g, good)
 		return nil
 	}))
 }
@@ -201,7 +186,6 @@ func checkBadMessage[T any](ctx context.Context, t *testing.T, g *allreduce.Grou
 
 func TestBadValueOnOneRank(t *testing.T) {
 	type unregistered struct{ X int }
-	registerTypes()
 
 	ring := &document{}
 	ring.Children = []*document{{Children: []*document{ring}}}
@@ -280,20 +264,6 @@ func TestEachRankReturnsItsOwnProblem(t *testing.T) {
 	assert.ErrorContains(t, errs[1], "rank 1: ")
 	assert.ErrorContains(t, errs[2], "rank 2: ")
 	assert.ErrorIs(t, errs[2], errFragile)
-}
-
-func TestEmbeddedEncodingHidesOtherFields(t *testing.T) {
-	g := joinSingle(t, inprocDriver())
-	defer g.Close()
-
-	type event struct {
-		time.Time
-		Name string
-	}
-	got, err := allreduce.BroadcastValue(t.Context(), g, event{time.Unix(1, 0), "start"}, 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, got.Unix())
-	assert.Empty(t, got.Name)
 }
 
 func TestDeepValue(t *testing.T) {
@@ -487,7 +457,7 @@ func TestValuesWithCanceledContext(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		_, _, err := allreduce.RecvValue[string](alreadyCanceled(ctx), g, 1-g.Rank(), 0)
 		assert.ErrorIs(t, err, allreduce.ErrWithdrawn)
-		checkCopy(ctx, t, g, "value", "value")
+		checkCopy(ctx, t, g, "value")
 		return nil
 	}))
 }

@@ -1,16 +1,16 @@
 package allreduce
 
 import (
-	"encoding"
-	"encoding/gob"
 	"fmt"
 	"hash/fnv"
 	"io"
 	"reflect"
+	"slices"
 	"sync"
+	"sync/atomic"
 )
 
-// A valueType describes the Go type of a value that ranks exchange.
+// A valueType describes the Go type of a value that ranks exchange, and how gob treats it.
 //
 // gob accepts any two structs that have a field in common, and ignores their other fields. The ranks therefore compare
 // their types themselves. id and label are part of the wire format.
@@ -18,13 +18,26 @@ type valueType struct {
 	id    uint64 // a hash of the name and the structure
 	label string // the name and the id, since two programs may give different types the same name
 
+	// layout has an id and a label that also cover the fields that gob skips, for an Exchange that copies memory.
+	layout *valueType
+
 	// isUnbounded reports whether the type allows values of any depth, because it contains itself or an interface.
 	// Only such a value can have a cycle.
 	isUnbounded bool
-	// encodesItself reports whether gob calls a method of the type instead of looking into it.
-	encodesItself bool
-	// fields holds the indexes of the exported fields of a struct.
-	fields []int
+	// isDeclared reports whether the type contains one that a package declares, and that may differ between programs.
+	isDeclared bool
+	// hasOwnEncoding reports whether the type is or contains one that encodes itself.
+	hasOwnEncoding bool
+	// isSupported reports whether checkType accepts the type.
+	isSupported bool
+
+	// own is nil unless the type encodes itself.
+	own *ownEncoding
+	// parts returns the descriptions of the types that partsOf returns. They are computed on first use, because
+	// a type can contain itself.
+	parts func() []*valueType
+	// registered caches the result of registeredType.
+	registered atomic.Value
 }
 
 // maxTypeName limits the name in a label. The name of an anonymous struct lists all its fields.
@@ -41,31 +54,156 @@ func describeType(t reflect.Type) *valueType {
 		return cached.(*valueType)
 	}
 
-	hash := fnv.New64a()
-	walk := typeWalk{out: hash, isOpen: map[reflect.Type]bool{}}
-	walk.visit(t)
+	typ := new(typeWalk).describe(t)
+	typ.layout = (&typeWalk{isLayout: true}).describe(t)
+	typ.isSupported = checkType(t, map[reflect.Type]bool{}) == nil
+	typ.own = ownEncodingOf(t)
+	typ.parts = sync.OnceValue(func() []*valueType { return describeParts(t) })
 
-	typ := &valueType{id: hash.Sum64(), isUnbounded: walk.isUnbounded, encodesItself: encodesItself(t), fields: exportedFields(t)}
-	typ.label = fmt.Sprintf("%.*s (hash %016x)", maxTypeName, t, typ.id)
-	valueTypes.Store(t, typ)
-	return typ
+	cached, _ := valueTypes.LoadOrStore(t, typ)
+	return cached.(*valueType)
 }
 
-// A typeWalk writes the names of a type and of all types that gob finds in it.
+func describeParts(t reflect.Type) []*valueType {
+	parts := partsOf(t)
+	described := make([]*valueType, len(parts))
+	for i, part := range parts {
+		if part != nil {
+			described[i] = describeType(part)
+		}
+	}
+	return described
+}
+
+// partsOf returns the types of the fields of a struct, of the key and element of a map, or of the element of a
+// pointer, slice or array. The type of a field that gob skips is nil.
+func partsOf(t reflect.Type) []reflect.Type {
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		return []reflect.Type{t.Elem()}
+	case reflect.Map:
+		return []reflect.Type{keyIndex: t.Key(), elemIndex: t.Elem()}
+	case reflect.Struct:
+		parts := make([]reflect.Type, t.NumField())
+		for i := range parts {
+			if field := t.Field(i); field.IsExported() && !isFuncOrChan(field.Type) {
+				parts[i] = field.Type
+			}
+		}
+		return parts
+	default:
+		return nil
+	}
+}
+
+// isFuncOrChan reports whether t is a function or a channel, or points to one.
+func isFuncOrChan(t reflect.Type) bool {
+	base, _ := stripPointers(t)
+	return base.Kind() == reflect.Func || base.Kind() == reflect.Chan
+}
+
+// stripPointers returns int and 2 for **int.
+func stripPointers(t reflect.Type) (base reflect.Type, pointers int) {
+	const limit = 100 // as in gob; a type such as "type P *P" has no base
+	for t.Kind() == reflect.Pointer && pointers < limit {
+		t = t.Elem()
+		pointers++
+	}
+	return t, pointers
+}
+
+// checkType returns an error if gob cannot copy values of type t, not even those in which the offending part is
+// nil. gob's own errors do not name that part. seen holds the types that have been checked.
+func checkType(t reflect.Type, seen map[reflect.Type]bool) error {
+	if seen[t] {
+		return nil
+	}
+	seen[t] = true
+
+	parts := partsOf(t)
+	isOpaque := len(parts) > 0 && !slices.ContainsFunc(parts, func(part reflect.Type) bool { return part != nil })
+	encoding, decoding := methodsOf(t)
+	switch kind := t.Kind(); {
+	case encoding != decoding:
+		return fmt.Errorf("%v needs both GobEncode and GobDecode, or both MarshalBinary and UnmarshalBinary", t)
+	case encoding != nil:
+		return nil
+	case isNamedPointer(t) && encodesItself(t.Elem()):
+		return fmt.Errorf("%v lacks the methods that encode its target; use *%v", t, t.Elem())
+	case kind == reflect.Func || kind == reflect.Chan || kind == reflect.UnsafePointer:
+		return fmt.Errorf("a %v cannot be sent", t)
+	case isOpaque && reflect.PointerTo(t).Implements(reflect.TypeFor[error]()):
+		return fmt.Errorf("%v has no exported fields; send the text of the error in a string", t)
+	case isOpaque:
+		return fmt.Errorf("%v has no exported fields; export them, or keep it in an unexported field that is zero", t)
+	}
+
+	for i, part := range parts {
+		if part == nil {
+			continue
+		}
+		if err := checkType(part, seen); err != nil {
+			return inPartOfType(t, i, err)
+		}
+	}
+	return nil
+}
+
+// inPartOfType returns the error of t, given that of partsOf(t)[i].
+func inPartOfType(t reflect.Type, i int, err error) error {
+	switch {
+	case t.Kind() == reflect.Pointer:
+		return err
+	case t.Kind() == reflect.Struct:
+		return inField(t, i, err)
+	case t.Kind() == reflect.Map && i == keyIndex:
+		return inKey(err)
+	default:
+		return inPart("[]", err)
+	}
+}
+
+// A typeWalk hashes the names of a type and of all types that gob finds in it.
 type typeWalk struct {
-	out         io.Writer
-	isOpen      map[reflect.Type]bool // true while a type is being visited, and false afterward
-	isUnbounded bool
+	isLayout bool // the walk covers all that lies in the type's own memory instead
+
+	out    io.Writer
+	isOpen map[reflect.Type]bool // true while a type is being visited, and false afterward
+	typ    *valueType
+}
+
+// describe returns a description with the id and label of t, and with what t contains.
+func (w *typeWalk) describe(t reflect.Type) *valueType {
+	hash := fnv.New64a()
+	w.out = hash
+	w.typ = new(valueType)
+	w.isOpen = map[reflect.Type]bool{}
+	w.visit(t)
+
+	typ := w.typ
+	typ.id = hash.Sum64()
+	typ.label = fmt.Sprintf("%.*s (hash %016x)", maxTypeName, t, typ.id)
+	return typ
 }
 
 func (w *typeWalk) visit(t reflect.Type) {
 	fmt.Fprintf(w.out, "%v %v;", t, t.Kind())
+	if w.isLayout && t.Kind() == reflect.Struct {
+		fmt.Fprintf(w.out, "%d bytes;", t.Size())
+	}
 
 	isOpen, isKnown := w.isOpen[t]
 	if isOpen || t.Kind() == reflect.Interface {
-		w.isUnbounded = true
+		w.typ.isUnbounded = true
 	}
-	if isKnown || encodesItself(t) {
+	if t.PkgPath() != "" {
+		w.typ.isDeclared = true
+	}
+	if !w.isLayout && encodesItself(t) {
+		w.typ.hasOwnEncoding = true
+		return
+	}
+	if isKnown {
 		return
 	}
 
@@ -77,39 +215,22 @@ func (w *typeWalk) visit(t reflect.Type) {
 func (w *typeWalk) visitParts(t reflect.Type) {
 	fmt.Fprint(w.out, "{")
 	switch t.Kind() {
-	case reflect.Pointer, reflect.Slice:
-		w.visit(t.Elem())
+	case reflect.Pointer, reflect.Slice, reflect.Map:
+		if !w.isLayout {
+			for _, part := range partsOf(t) {
+				w.visit(part)
+			}
+		}
 	case reflect.Array:
 		fmt.Fprint(w.out, t.Len())
 		w.visit(t.Elem())
-	case reflect.Map:
-		w.visit(t.Key())
-		w.visit(t.Elem())
 	case reflect.Struct:
-		for _, i := range exportedFields(t) {
-			fmt.Fprintf(w.out, "%s ", t.Field(i).Name)
-			w.visit(t.Field(i).Type)
+		for field := range t.Fields() {
+			if field.IsExported() || w.isLayout {
+				fmt.Fprintf(w.out, "%s ", field.Name)
+				w.visit(field.Type)
+			}
 		}
 	}
 	fmt.Fprint(w.out, "}")
-}
-
-// exportedFields returns the indexes of the exported fields of t, or nil if t is not a struct.
-func exportedFields(t reflect.Type) (indexes []int) {
-	if t.Kind() != reflect.Struct {
-		return nil
-	}
-
-	for i := range t.NumField() {
-		if t.Field(i).IsExported() {
-			indexes = append(indexes, i)
-		}
-	}
-	return indexes
-}
-
-// encodesItself reports whether gob calls a method of t instead of looking into it.
-func encodesItself(t reflect.Type) bool {
-	pointer := reflect.PointerTo(t)
-	return pointer.Implements(reflect.TypeFor[gob.GobEncoder]()) || pointer.Implements(reflect.TypeFor[encoding.BinaryMarshaler]())
 }
