@@ -145,8 +145,8 @@ func (a *allocation) revokeRun(first, pages int) error {
 			return fmt.Errorf("copy shared memory: %w", err)
 		}
 
-		// A pipe may be offering these pages to a peer. Store revoked, then increment the epoch, and
-		// only then replace the pages; see makeOffer and readArena.
+		// A pipe may be lending these pages to a peer. Store revoked, then increment the epoch, and
+		// only then replace the pages; see makeLoan and readLoan.
 		a.revoked.Store(true)
 		a.arena.notify()
 		if err := mapPrivate(b, a.arena.fd, fileOff); err != nil {

@@ -147,7 +147,7 @@ func (a *arena) release() {
 	}
 }
 
-// subscribe makes notify increment counter, which is the arenaEpoch of a header or of an endpoint. Peers watch
+// subscribe makes notify increment counter, which is the epoch in a header or in an endpoint. Peers watch
 // that counter to learn that a segment has been freed or revoked.
 func (a *arena) subscribe(counter *uint64) {
 	arenas.mu.Lock()

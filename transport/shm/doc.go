@@ -21,7 +21,7 @@ package shm
 //	            Messages                          SharedMemory
 //	setup       pipe_linux.go                     setup_linux.go, setupleader_linux.go
 //	layout      pipe_linux.go, lane_linux.go      control_linux.go, header_linux.go
-//	data        pieces_linux.go, offer_linux.go   alloc_linux.go, arena_linux.go
+//	data        pieces_linux.go, loan_linux.go    alloc_linux.go, arena_linux.go
 //	sleeping    pipe_linux.go                     await_linux.go, peerwake_linux.go
 //
 // Package transport/internal/stream provides the handshake, the request queues and Wait.
@@ -39,6 +39,7 @@ package shm
 //     From 256 KiB, an idle sender meanwhile writes a part of the message to the receive buffer with
 //     process_vm_writev(2). Otherwise CMA pays only if the two CPUs share no cache, if the message has several
 //     MiB, or if it does not fit in the lane of a large or oversubscribed group; see pipe.prefersCMA.
+//     A buffer whose pages might stall, such as a mapped file, is always copied; see lane.CanExpose.
 //
 // # Memory
 //

@@ -11,8 +11,8 @@ import (
 )
 
 // This file moves the messages of posted requests over the lane of a pipe. A message is
-// copied in one or more pieces. Alternatively, one slot holds an offer, which tells the receiver where to read the send
-// buffer; see offer_linux.go.
+// copied in one or more pieces. Alternatively, one slot holds a loan, which tells the receiver where to read the send
+// buffer; see loan_linux.go.
 
 const (
 	// A message of up to maxFinelyDivided bytes has pieces of finePiece bytes, so that the receiver copies one while
@@ -26,16 +26,16 @@ const (
 
 // sender is the private state of a pipe's sending direction. A message takes one of these paths:
 //
-//	         makeOffer succeeds              the receiver takes it
-//	start  -------------------->  offered  ------------------------>  done
+//	         makeLoan succeeds               the receiver takes it
+//	start  -------------------->   lent    ------------------------>  done
 //	  |                              |                                 ^
 //	  |                              | the receiver declines it        |
 //	  |      otherwise               v        the last is published    |
 //	  +------------------------->  pieces  ----------------------------+
 type sender struct {
 	copied   int        // bytes of the current message
-	offer    *lane.Loan // of the current message, until it is answered
-	declined bool       // the receiver has declined the current message's offer
+	loan     *lane.Loan // of the current message, until it is answered
+	declined bool       // the receiver has declined the current message's loan
 }
 
 // Send implements [stream.Pipe]. Each call moves the message along the paths drawn at [sender].
@@ -43,16 +43,16 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 	tx := &p.tx
 	label := uint64(seq) | uint64(tag)<<32
 
-	// Check the peer before the offer. In the other order, the peer could take the offer and close
+	// Check the peer before the loan. In the other order, the peer could take the loan and close
 	// between the two loads, and a send that was delivered would fail.
 	peerErr := p.peerErr()
-	if tx.offer != nil {
-		switch atomic.LoadUint32(&tx.offer.State) {
-		case offerTaken:
-			tx.offer = nil
+	if tx.loan != nil {
+		switch atomic.LoadUint32(&tx.loan.Answer) {
+		case loanTaken:
+			tx.loan = nil
 			return stream.Done, nil
-		case offerDeclined:
-			tx.offer = nil
+		case loanDeclined:
+			tx.loan = nil
 			tx.declined = true
 		default: // no answer yet
 			if peerErr == nil && p.help(b) {
@@ -65,10 +65,10 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		return stream.Blocked, peerErr
 	}
 
-	mayOffer := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
-	if mayOffer {
-		if offer, ok := p.makeOffer(b); ok {
-			tx.offer = p.lane.SendLoan(label, &offer)
+	mayLend := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
+	if mayLend {
+		if loan, ok := p.makeLoan(b); ok {
+			tx.loan = p.lane.SendLoan(label, &loan)
 			p.notify(wakeForRecv)
 			return stream.Advanced, nil
 		}
@@ -112,9 +112,8 @@ func (p *pipe) sendPieces(b []byte, label uint64) stream.Progress {
 
 // receiver is the private state of a pipe's receiving direction.
 type receiver struct {
-	copied int           // bytes of the current message
-	shared lane.Borrower // open while the sender may write to the buffer of that message
-	posted int           // the size in bytes of the buffer that waits for that message, or 0
+	copied int // bytes of the current message
+	posted int // the size in bytes of the buffer that waits for that message, or 0
 }
 
 // Recv implements [stream.Pipe].
@@ -143,9 +142,9 @@ func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progr
 
 		// A faulty peer can change the slot at any time, so read each field once and check the copy.
 		label := s.Label
-		isOffer := s.Form() == lane.Lent
+		isLoan := s.Form() == lane.Lent
 		data, total := p.decode(s)
-		if isOffer {
+		if isLoan {
 			total = int(s.Loan().Length)
 		}
 		e = stream.Envelope{Seq: uint32(label), Tag: uint32(label >> 32), Len: total}
@@ -154,14 +153,12 @@ func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progr
 		case e.Len > len(b):
 			return e, progress, fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
 				transport.ErrTruncated, e.Len, e.Seq, e.Tag, len(b))
-		case (data == nil && !isOffer) || len(data) > e.Len-rx.copied:
+		case (data == nil && !isLoan) || len(data) > e.Len-rx.copied:
 			return e, progress, fmt.Errorf("%w: invalid piece at offset %d of a message of %d bytes",
 				transport.ErrProtocol, rx.copied, e.Len)
-		case isOffer && isOpen(s.Loan()) && peerErr == nil:
-			return e, p.takeOffer(s.Loan(), b[:e.Len]), nil
-		case isOffer:
-			// The offer is withdrawn or its sender is gone. The slot is never consumed, and the
-			// receive fails as soon as peerErr has the reason.
+		case isLoan && peerErr == nil:
+			return e, p.takeLoan(s.Loan(), b[:e.Len]), nil
+		case isLoan: // its sender is gone
 			return e, progress, peerErr
 		}
 

@@ -69,7 +69,7 @@ func sideOf(mapping []byte, g lane.Geometry, side int) (blocks, end []byte, e *e
 //
 //	offset  fields                              changes
 //	0       wakeup, closed, noCMA, pid, pidNS   around a sleep, or once
-//	128     arenaEpoch                          when memory is freed or revoked
+//	128     epoch                               when memory is freed or revoked
 type endpoint struct {
 	wakeup     uint32 // wakeForSend and wakeForRecv bits; the waking peer clears them
 	closed     uint32 // 0, closedGracefully or closedTruncated
@@ -78,13 +78,14 @@ type endpoint struct {
 	pid, pidNS uint64 // of this end's process; see visiblePID
 	_          [12]uint64
 
-	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
-	_          [15]uint64
+	// epoch is that of this end's lane.Party. It is also incremented when the process frees or revokes a segment.
+	epoch uint64
+	_     [15]uint64
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
 const (
-	wakeForSend = 1 << iota // room in its outgoing direction, or the answer to its offer
+	wakeForSend = 1 << iota // room in its outgoing direction, or the answer to its loan
 	wakeForRecv             // a slot in its incoming direction
 )
 
@@ -128,6 +129,7 @@ type pipe struct {
 	pool       *lane.Pool
 	capacity   int          // see geometry
 	users      atomic.Int32 // of mapping: the pipe until Close, and each caller of Lane until its Release
+	party      lane.Party
 	tx         sender
 	rx         receiver
 
@@ -162,6 +164,7 @@ func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, 
 	}
 	p.users.Store(1)
 	p.connectLane(ranks, side)
+	p.party = lane.NewParty(&p.self.epoch, t.Identity().Logger, t.Identity().PeerTimeout)
 
 	// The namespace goes first, because a PID of 0 means that neither is known.
 	atomic.StoreUint64(&p.self.pidNS, pidNamespace())
@@ -323,7 +326,7 @@ func (p *pipe) Close(cause error) {
 
 	// Until it is unsubscribed, any goroutine that frees memory writes to the mapping.
 	if p.arena != nil {
-		p.arena.unsubscribe(&p.self.arenaEpoch)
+		p.arena.unsubscribe(&p.self.epoch)
 		p.arena.release()
 	}
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -65,14 +66,14 @@ func transfer(t *testing.T, from, to *pipe, dst, src []byte) {
 	}
 }
 
-// startTransfer leaves an offer of src partially copied, as if the receiver had been stopped.
+// startTransfer leaves a loan of src partially copied, as if the receiver had been stopped.
 func startTransfer(t *testing.T, from, to *pipe, src []byte) (dst []byte) {
 	dst = make([]byte, len(src))
 	_, err := from.Send(src, 0, 0)
 	require.NoError(t, err)
 	_, _, err = to.Recv(dst)
 	require.NoError(t, err)
-	require.Equal(t, offerStep, to.rx.copied)
+	require.Equal(t, loanStep, to.rx.copied)
 	return dst
 }
 
@@ -103,7 +104,7 @@ func TestPipeDataPaths(t *testing.T) {
 }
 
 func testPipeDataPath(t *testing.T, path string) {
-	const size = 2 * offerStep
+	const size = 2 * loanStep
 	leak.Check(t)
 	from, to := pipePair(t)
 	src := randomize(t, make([]byte, size))
@@ -139,16 +140,16 @@ func testPipeDataPath(t *testing.T, path string) {
 
 func TestPipeCanceledSendIsNotDelivered(t *testing.T) {
 	from, to := pipePair(t)
-	src := randomAllocation(t, 2*offerStep).memory.Bytes()
+	src := randomAllocation(t, 2*loanStep).memory.Bytes()
 	dst := startTransfer(t, from, to, src)
 	from.Cancel()
 
-	// A receiver that had already seen the open offer finishes its copy, but loses the swap.
-	progress := to.takeOffer(to.lane.Peek().Loan(), dst)
-	assert.NotEqual(t, stream.Done, progress, "a receiver that had seen the open offer")
+	_, progress, err := to.Recv(dst)
+	require.NoError(t, err)
+	assert.NotEqual(t, stream.Done, progress, "a receiver that had begun to copy")
 
 	// The receive then stays blocked until the connection ends.
-	_, progress, err := to.Recv(dst)
+	_, progress, err = to.Recv(dst)
 	require.NoError(t, err)
 	assert.Equal(t, stream.Blocked, progress)
 
@@ -158,11 +159,80 @@ func TestPipeCanceledSendIsNotDelivered(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrPeerLost)
 }
 
+// The receiver may be stopped after it has found the loan valid, and read the buffer only after the send has failed.
+func TestPipeChecksLoanAfterReading(t *testing.T) {
+	from, to := pipePair(t)
+	dst := startTransfer(t, from, to, randomAllocation(t, 2*loanStep).memory.Bytes())
+	loan := to.lane.Peek().Loan()
+	require.NoError(t, to.readLoan(dst, loan, 0))
+
+	from.Cancel()
+	assert.ErrorIs(t, to.readLoan(dst, loan, 0), errNoLongerLent)
+}
+
+// mappedFile returns n resident bytes of a file.
+func mappedFile(t *testing.T, n int) []byte {
+	f, err := os.Create(filepath.Join(t.TempDir(), "weights"))
+	require.NoError(t, err)
+	defer f.Close()
+	require.NoError(t, f.Truncate(int64(n)))
+
+	b, err := unix.Mmap(int(f.Fd()), 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, unix.Munmap(b)) })
+	return randomize(t, b)
+}
+
+// A page of a file can stall, and only its owner may have to wait for it.
+func TestPipeDoesNotExposeMappedFiles(t *testing.T) {
+	const size = 2 * loanStep
+	from, to := pipePair(t)
+	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
+	file, slice := mappedFile(t, size), make([]byte, size)
+	if err := readCMA(slice[:1], os.Getpid(), addressOf(file)); err != nil {
+		testenv.Missing(t, "cma", err)
+	}
+
+	_, isLent := from.makeLoan(file)
+	assert.False(t, isLent)
+	transfer(t, from, to, slice, file)
+
+	mayWriteTo := func(dst []byte) bool {
+		randomize(t, slice)[0]++
+		_, err := from.Send(slice, 0, 0)
+		require.NoError(t, err)
+		_, _, err = to.Recv(dst)
+		require.NoError(t, err)
+
+		defer transfer(t, from, to, dst, slice)
+		return to.party.IsOpen()
+	}
+	assert.False(t, mayWriteTo(file), "a file")
+	assert.True(t, mayWriteTo(make([]byte, size)), "a slice")
+	assert.True(t, mayWriteTo(randomAllocation(t, size).memory.Bytes()), "a buffer in the arena")
+}
+
+func TestPipeCanceledReceiveIsNotWritten(t *testing.T) {
+	from, to := pipePair(t)
+	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
+	src, dst := randomize(t, make([]byte, loanStep)), make([]byte, loanStep)
+	_, err := from.Send(src, 0, 0)
+	require.NoError(t, err)
+	_, _, err = to.Recv(dst)
+	require.NoError(t, err)
+
+	to.Cancel()
+	clear(dst)
+	_, err = from.Send(src, 0, 0)
+	require.NoError(t, err)
+	assert.True(t, bytes.Equal(make([]byte, loanStep), dst))
+}
+
 // TestPipeRevokeDuringTransfer checks that the receiver does not deliver the zeros that its mapping
 // reads after the send buffer has been revoked.
 func TestPipeRevokeDuringTransfer(t *testing.T) {
 	from, to := pipePair(t)
-	alloc := randomAllocation(t, 2*offerStep)
+	alloc := randomAllocation(t, 2*loanStep)
 	src := alloc.memory.Bytes()
 	dst := startTransfer(t, from, to, src)
 
@@ -175,10 +245,10 @@ func TestPipeSharesOnlyUnmappedMessages(t *testing.T) {
 	from, _ := pipePair(t)
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
 
-	offer, _ := from.makeOffer(make([]byte, offerStep))
-	assert.True(t, offer.Share.Offered, "a slice")
-	offer, _ = from.makeOffer(randomAllocation(t, offerStep).memory.Bytes())
-	assert.False(t, offer.Share.Offered, "a buffer in the arena")
+	loan, _ := from.makeLoan(make([]byte, loanStep))
+	assert.True(t, loan.Share.Offered, "a slice")
+	loan, _ = from.makeLoan(randomAllocation(t, loanStep).memory.Bytes())
+	assert.False(t, loan.Share.Offered, "a buffer in the arena")
 }
 
 func TestPipeUnmapsFreedSegments(t *testing.T) {
@@ -192,9 +262,9 @@ func TestPipeUnmapsFreedSegments(t *testing.T) {
 }
 
 // TestPipeFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
-// passed it, whether the message goes through a slot, a block or an offer.
+// passed it, whether the message goes through a slot, a block or a loan.
 func TestPipeFaultsAreReportedByTheOwner(t *testing.T) {
-	const size = 2 * offerStep
+	const size = 2 * loanStep
 	inaccessible, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	require.NoError(t, err)
 	defer unix.Munmap(inaccessible)
@@ -208,7 +278,7 @@ func TestPipeFaultsAreReportedByTheOwner(t *testing.T) {
 			var got, want [2]error
 			want[owner] = transport.ErrFault
 
-			for range 2 { // an offer is declined in the first pass, and its fragments fault in the second
+			for range 2 { // a loan is declined in the first pass, and its fragments fault in the second
 				_, got[sendEnd] = from.Send(buffers[sendEnd], 0, 0)
 				_, _, got[recvEnd] = to.Recv(buffers[recvEnd])
 			}

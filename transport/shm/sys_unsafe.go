@@ -110,6 +110,9 @@ func (t *shmTransport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	if p == nil {
 		return t.OpError("CMA read", peer, errNotLocal)
 	}
+	if p.pid == 0 && atomic.LoadUint64(&p.header.dead) != 0 { // the kernel reports this only for a visible process
+		return t.OpError("CMA read", peer, transport.ErrPeerLost)
+	}
 	if err := readCMA(dst, p.pid, from); err != nil {
 		return t.OpError("CMA read", peer, err)
 	}

@@ -191,7 +191,7 @@ func (t *shmTransport) checkUser(nc net.Conn) error {
 	return nil
 }
 
-// logTwoCopies logs, once per transport, that a pipe has declined an offer because it cannot access
+// logTwoCopies logs, once per transport, that a pipe has declined a loan because it cannot access
 // the peer's memory. Other errors are not a property of the host, and are not logged.
 func (t *shmTransport) logTwoCopies(cause error) {
 	if errors.Is(cause, transport.ErrNotSupported) && !t.loggedTwoCopies {

@@ -19,7 +19,7 @@ type viewCache struct {
 	added, removed func(mem.Memory) // nil, or the arguments of WatchMappings
 }
 
-// view returns n bytes at the address a, and maps their segment on first use. epoch is the peer's arenaEpoch,
+// view returns n bytes at the address a, and maps their segment on first use. epoch is the peer's,
 // which changes whenever the peer frees or revokes a segment. It must have been read no earlier than a was.
 func (c *viewCache) view(a extension.Address, n int, epoch uint64) ([]byte, error) {
 	// After a change of the epoch, retire the views whose segments have been freed. If the peer frees another one

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// counters is what one end tells the other about the slots that it has read.
+// counters is the shared state of one end, apart from its slots.
 type counters struct {
 	// consumed has a pair of cache lines to itself. The peer times its loads of this word (see distance.go), which
 	// would always hit the cache if it polled a word nearby.
@@ -14,6 +14,8 @@ type counters struct {
 	_        [2*CacheLine - 8]byte
 	// given holds, by slot, the block that the reader has given in return for an exchangeable one.
 	given [SlotCount]blockID
+	// permit is for the loans of this end. It has its own cache lines too, which the peer touches only to cancel it.
+	permit permit
 }
 
 const countersSize = maxSlotSize
@@ -128,7 +130,12 @@ func (l *Lane) SendStaged(label uint64, note []byte) {
 }
 
 // SendLoan sends loan, and returns its copy in the slot. The copy is valid until SlotCount further slots have been sent.
+// A lane can have only one outstanding loan whose Share is offered.
 func (l *Lane) SendLoan(label uint64, loan *Loan) *Loan {
+	if loan.Share.Offered {
+		l.own.permit.renew()
+	}
+
 	s := l.out.at(l.sent)
 	*s.Loan() = *loan
 	l.publish(s, label, uint64(Lent)<<formShift)

@@ -1,6 +1,8 @@
 package lane
 
 import (
+	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 )
@@ -14,24 +16,16 @@ import (
 //
 // A lender that is late, slow or not permitted to write therefore just copies fewer parts.
 //
-// A Share lies in the slot of its loan. The borrower uses it through a [Borrower], and the lender calls Help.
+// A Share lies in the slot of its loan. The borrower uses it through a [Borrower], and the lender calls [Lane.Help].
 type Share struct {
 	claims uint64 // holds a value of type claims; 0 until the borrower has opened the Share
 	// Finished counts the lender's claims that it has written or given back. The borrower may wait for this word.
 	Finished uint64
-	// guard and target form an array of two struct iovec in the borrower's address space. target is the part that the
-	// lender has claimed last, or lies behind the last part. The kernel writes it only if it can first write guard.
-	//
-	// guard is the borrower's address of probe, until Borrower.Revoke makes it invalid. That address is random. If the
-	// borrower dies while the lender is stopped, and its PID is reused, the write therefore fails in the new process.
-	guard, target iovec
-	thread        uint32 // the lender's thread while it may be writing, and otherwise 0
+	// The borrower's addresses of its buffer, and of the progress of the lender's permit.
+	buffer, progress uint64
 	// Offered is set by a lender that will call Help.
 	Offered bool
-	probe   [1]byte
 }
-
-type iovec struct{ base, len uint64 }
 
 // claims holds three numbers of 16 bits: front and back in parts, and the number of claims that the lender has made.
 type claims uint64
@@ -41,10 +35,10 @@ const (
 	oneBack
 	oneLent
 	// opened marks a Share with a buffer. The lender makes no more claims once it has given a part back, which sets
-	// hasFailed, or once the borrower has set revoked.
+	// hasFailed, or once the borrower has set closed.
 	opened
 	hasFailed = 2 * opened
-	revoked   = 4 * opened
+	closed    = 4 * opened
 )
 
 func (c claims) front() int   { return int(uint16(c)) }
@@ -80,50 +74,53 @@ func part(i, length int) (start, end int) {
 	return start, min(start+size, length)
 }
 
-// AwaitOpen polls up to so many times for the borrower to open s, and reports whether it has; see [PollsPerMicrosecond].
-func (s *Share) AwaitOpen(polls int) bool { return poll(&s.claims, uint64(opened), nil, polls) }
-
-// Help copies one part of data, the lent message, to the borrower. mapped is the borrower's buffer, or nil if Help has
-// to write to process pid with cross-memory attach. Help reports whether it has made a claim. If so, the caller must
-// wake a borrower that waits for s.Finished.
-func (s *Share) Help(data, mapped []byte, pid int) (claimed bool) {
+// Help copies one part of data, the message that l has lent with s, to the borrower. mapped is the borrower's buffer, or
+// nil if Help has to write to process pid with cross-memory attach. Help reports whether it has made a claim. If so, the
+// caller must wake a borrower that waits for s.Finished.
+func (l *Lane) Help(s *Share, data, mapped []byte, pid int) (claimed bool) {
 	var c claims
 	for !claimed {
 		c = claims(atomic.LoadUint64(&s.claims))
-		if c&opened == 0 || c&(hasFailed|revoked) != 0 || c.front() >= c.back() {
+		if c&opened == 0 || c&(hasFailed|closed) != 0 || c.front() >= c.back() {
 			return false
 		}
 		claimed = atomic.CompareAndSwapUint64(&s.claims, uint64(c), uint64(c-oneBack+oneLent))
 	}
 
 	start, end := part(c.back()-1, len(data))
-	s.target.base -= uint64(partSize(len(data))) // each claim is for the part before the previous one
-	s.target.len = uint64(end - start)
 	if mapped != nil {
 		Copy(mapped[start:end], data[start:end])
-	} else if !s.write(data[start:end], pid) {
+	} else if !l.own.permit.write(data[start:end], pid, s.buffer+uint64(start), s.progress) {
 		atomic.AddUint64(&s.claims, uint64(oneBack+hasFailed)) // the borrower copies the part, and reports any fault
 	}
 	atomic.AddUint64(&s.Finished, 1)
 	return true
 }
 
-// A Borrower is the borrower's end of a Share. The zero value is not open.
+// A Borrower is the borrower's end of one Share at a time.
 type Borrower struct {
-	share  *Share
+	share  *Share // nil unless the Borrower is open
+	permit *permit
 	length int
 	pid    int // of the lender
+
+	logger   *slog.Logger
+	patience time.Duration
 }
 
-// Open lets the lender, which is process pid, write to dst, the buffer for the whole message. The caller must keep dst until
-// Done has returned true or Revoke has returned.
-func (b *Borrower) Open(s *Share, dst []byte, pid int) {
-	*b = Borrower{share: s, length: len(dst), pid: pid}
+// Open lets the lender of s, which is process pid at the other end of l, write to dst, the buffer for the whole message.
+// dst must be in a shared allocation, or be accepted by [CanExpose]. The caller must keep dst until Done has returned true
+// or Close has returned.
+func (b *Borrower) Open(l *Lane, s *Share, dst []byte, pid int) {
+	b.share = s
+	b.permit = &l.peer.permit
+	b.length = len(dst)
+	b.pid = pid
 
 	size := partSize(len(dst))
 	parts := (len(dst) + size - 1) / size
-	s.guard = iovec{base: uint64(addressOf(s.probe[:])), len: uint64(len(s.probe))}
-	s.target.base = uint64(addressOf(dst)) + uint64(parts*size)
+	s.buffer = uint64(addressOf(dst))
+	s.progress = b.permit.progressAddress()
 	atomic.StoreUint64(&s.claims, uint64(opened+claims(parts)*oneBack))
 }
 
@@ -157,33 +154,41 @@ func (b *Borrower) Done() bool {
 		return false
 	}
 
-	*b = Borrower{}
+	b.share = nil
 	return true
 }
 
-// Revoke ends the lender's access to the buffer, and closes b. It reports false if the lender may still be writing after
-// the timeout, which happens only if the kernel holds it up in the middle of a part.
+// Close ends the sharing early, if b is open. When it returns, the lender can no longer write with cross-memory attach.
+// A lender with a mapping may still write the part that it has claimed; see [Loan].
 //
-// A lender with a mapping may still write the part that it has claimed, so the borrower must also withdraw that memory.
-//
-// A lender can be stopped at any instruction, and resume much later, so it cannot check a flag itself. But the kernel reads
-// the guard when the system call begins, and a signal does not stop a thread within that call. Revoke therefore makes the
-// guard invalid, and waits until the lender's thread has left the call or is not running.
-func (b *Borrower) Revoke(timeout time.Duration) (ok bool) {
-	s, pid := b.share, b.pid
-	if s == nil {
-		return true
+// Close waits only while the kernel is copying a part, and not for a lender that is stopped or frozen. The wait has no
+// limit, because the kernel would otherwise write to memory that the program has reused.
+func (b *Borrower) Close() {
+	if b.share == nil {
+		return
 	}
-	*b = Borrower{}
+	atomic.OrUint64(&b.share.claims, uint64(closed))
+	b.share = nil
+	b.permit.cancel()
 
-	atomic.OrUint64(&s.claims, uint64(revoked))
-	atomic.StoreUint64(&s.guard.len, ^uint64(0))
-	Fence()
-	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(100 * time.Microsecond) {
-		thread := atomic.LoadUint32(&s.thread)
-		if thread == 0 || !mayBeCopying(pid, int(thread)) {
-			return true
-		}
+	isReleased := func() bool { return !b.permit.isInUse(b.pid) }
+	if !awaitRelease(isReleased, b.patience) {
+		b.logger.Warn("a failed call cannot return while the kernel copies a peer's data to its buffer; kill the peer to end the wait",
+			"peer_pid", b.pid)
+		awaitRelease(isReleased, math.MaxInt64)
 	}
-	return false
+}
+
+// awaitRelease reports whether isReleased returns true within the timeout.
+func awaitRelease(isReleased func() bool, timeout time.Duration) bool {
+	const shortestPause, longestPause = 50 * time.Microsecond, 10 * time.Millisecond
+
+	start := time.Now()
+	for pause := shortestPause; !isReleased(); pause = min(2*pause, longestPause) {
+		if time.Since(start) >= timeout {
+			return false
+		}
+		time.Sleep(pause)
+	}
+	return true
 }

@@ -11,24 +11,27 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A rank lends a buffer by sending its address. It must not change the buffer until the borrower has counted
-// the loan as returned. If the lender's collective fails before that, the lender must find out whether a
-// borrower may still access the buffer. Each rank has two flags for this in its control segment:
+// A rank lends a buffer by sending its address, under the rules of [lane.Loan]. It must not change the buffer until the
+// borrower has counted the loan as returned. A Node revokes its loans only after a failure, and then makes no more, so the
+// epoch of every loan is 0.
 //
-//	borrower                          lender, in Node.Revoke
-//	store borrowing                   store revoked
-//	load revoked; if set, fail        load borrowing; if set, wait or detach the memory
+// Peers may also write to a rank's result through a mapping, so a rank that fails must find out whether one is doing that.
+// Each rank has a flag for this in its control segment:
 //
-// Each side stores its flag before it loads the other's. So either the borrower sees the revocation and does
-// not touch the buffer, or the lender sees the borrower.
+//	peer                              rank, in Node.Revoke
+//	store borrowing                   increment the epoch
+//	load the epoch; if not 0, fail    load borrowing; if set, wait or detach the memory
+//
+// Each side stores before it loads. So either the peer sees the revocation and does not touch the buffer, or the rank
+// sees the peer.
 type loans struct {
+	party lane.Party
+
 	debtors  []*member // that may not have returned this rank's loans
 	exposed  bool      // peers may access this rank's host buffers
 	writable extent    // the part of them that peers may write
 
-	helps    []help        // the loans whose copying this rank has offered to share
-	shared   lane.Borrower // open while a lender may write to this rank's result
-	sharedBy *Lane
+	helps []help // the loans whose copying this rank has offered to share
 
 	borrowed int    // loans that this rank has not returned
 	views    []view // the peers' memory that this rank has borrowed
@@ -54,7 +57,8 @@ func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 	return address
 }
 
-// Lend sends a loan of data, which is in the buffers of j. The operation must not end before [Node.AwaitLoans].
+// Lend sends a loan of data, which is in the buffers of j. It must be shared, or be accepted by [lane.CanExpose]. The
+// operation must not end before [Node.AwaitLoans].
 func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan, data []byte) {
 	loans := &l.n.loans
 	loans.exposed = true
@@ -155,7 +159,7 @@ func (l *Lane) ReadLent(dst []byte, f *Fragment, off int) error {
 func (l *Lane) CheckLender() error { return l.peer.checkNotRevoked() }
 
 func (m *member) checkNotRevoked() error {
-	if lane.StillLent(m.segment.word(revokedOffset), 0) {
+	if lane.StillLent(m.segment.word(epochOffset), 0) {
 		return nil
 	}
 	return m.opError(fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed))

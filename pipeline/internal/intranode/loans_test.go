@@ -3,6 +3,7 @@ package intranode
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -161,5 +162,37 @@ func TestRevokeDetachesReplyFromStoppedBorrower(t *testing.T) {
 		lender.Revoke()
 		lender.Revoke() // as when the group is closed
 		assert.Equal(t, []extent{{j.Result.Shared, j.Result.Off, loanSize}}, memory.detached)
+	})
+}
+
+// The borrower is in the same process, so the lender cannot replace its pages.
+func TestRevokeOutlastsBorrowerThatMayWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lender, borrower := newPair(t)
+		c := enterAll(lender, borrower)
+		lender.lend(c, 1)
+		f := borrower.mustBorrowFrom(c, 0)
+
+		revoking := lender.startRevoke()
+		advanceClock(2 * lender.peerTimeout())
+		assert.True(t, revoking.isBlocked())
+
+		borrower.Lane(0, 0).ReturnLoan(f)
+		advanceClock(time.Second)
+		assert.NoError(t, revoking.result(t))
+	})
+}
+
+func TestRevokeGivesUpOnBorrowerThatOnlyReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lender, borrower := newPair(t)
+		c := enterAll(lender, borrower)
+		j := &job.Job{Source: lender.share(pattern(0, loanSize))}
+		lender.Lane(1, 0).Lend(Envelope{Call: c, Length: loanSize}, j, &lane.Loan{Address: lender.Address(&j.Source, 0)}, nil)
+		borrower.mustBorrowFrom(c, 0)
+
+		revoking := lender.startRevoke()
+		advanceClock(2 * lender.peerTimeout())
+		assert.NoError(t, revoking.result(t))
 	})
 }

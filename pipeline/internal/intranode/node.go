@@ -96,6 +96,7 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 	n.calls.history = n.own.history()
 	n.calls.progress = n.own.word(progressOffset)
 
+	n.loans.party = lane.NewParty(n.own.word(epochOffset), n.Logger, n.peerTimeout())
 	n.initLanes()
 	n.initWaiter()
 	n.initDevices()

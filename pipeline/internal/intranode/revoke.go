@@ -3,12 +3,12 @@ package intranode
 import (
 	"cmp"
 	"errors"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,15 +24,14 @@ const releaseTimeout = 300 * time.Millisecond
 // replaces the pages that peers may write, so that this process no longer sees their writes. The peer may still
 // read, but its next CheckLender fails, so it does not use that data.
 func (n *Node) Revoke() {
-	atomic.StoreUint64(n.own.word(revokedOffset), 1)
+	n.loans.party.Revoke()
 	n.devices.table.Abort()
 	atomic.StoreUint64(n.own.word(borrowingOffset), 0)
-	lane.Fence()
-	n.revokeShare()
+	n.forgetHelps()
 
 	if n.loans.exposed || slices.ContainsFunc(n.flows, func(f *Flow) bool { return f.exposed }) {
 		if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {
-			n.detach(straggler)
+			n.detach()
 		}
 	}
 
@@ -43,29 +42,38 @@ func (n *Node) Revoke() {
 	n.forgetViews()
 }
 
-// detach disconnects the buffers from peers that still use them, such as local rank straggler.
-func (n *Node) detach(straggler int) {
+// detach disconnects the buffers from the peers that still use them. If that is impossible, it waits for those peers. It
+// gives up only if they can do no more than read.
+func (n *Node) detach() {
 	writable := n.loans.writable
 	err := n.SharedMemory.Revoke(writable.region, writable.off, writable.n)
-	switch {
-	case errors.Is(err, transport.ErrNotSupported): // an in-process peer can be slow, but not stopped
-		straggler = n.waitRelease(n.peerTimeout())
-	case err == nil:
+	if err == nil {
 		return
 	}
-	if straggler >= 0 {
-		n.Logger.Warn("a peer has not released this rank's buffers; do not use or free them until its process exits",
-			"peer_group_rank", n.Ranks[straggler], "err", err)
+
+	// The memory does not suffice for a copy of the pages, or the peers are in this process.
+	straggler := n.waitRelease(n.peerTimeout())
+	if straggler < 0 {
+		return
 	}
+	if writable.n == 0 {
+		n.Logger.Warn("a peer still reads this rank's buffers; do not free them until its call has returned",
+			"peer_group_rank", n.Ranks[straggler])
+		return
+	}
+
+	n.Logger.Warn("a failed call cannot return while a peer may write to its result; resume or kill the peer to end the wait",
+		"peer_group_rank", n.Ranks[straggler], "err", err)
+	n.waitRelease(math.MaxInt64)
 }
 
 // waitRelease waits until no peer can access this rank's buffers and returns -1. On timeout it
 // returns the local rank of a peer that still can.
 func (n *Node) waitRelease(timeout time.Duration) int {
-	end := time.Now().Add(timeout)
+	start := time.Now()
 	for i := range n.members {
 		for n.mayAccess(i) && !n.exited(i) {
-			if time.Now().After(end) {
+			if time.Since(start) > timeout {
 				return i
 			}
 			time.Sleep(extension.SpinDuration / 10)

@@ -12,7 +12,7 @@ import (
 const (
 	progressOffset  = 0   // twice the number of the latest operation; see Node.announce for odd values
 	announcedOffset = 128 // the latest operation that the rank has announced for device memory
-	revokedOffset   = 256 // 1 once the rank has revoked its peers' access
+	epochOffset     = 256 // of the rank's lane.Party; 0 until it has revoked its peers' access
 	probeOffset     = 384 // address of the rank's Probe
 	probedOffset    = 392 // 1 once that address is valid
 	borrowingOffset = 512 // 1 while the rank may access the buffers of a peer

@@ -7,9 +7,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
-// This file lets a lender that has nothing else to do copy a part of its loan; see [lane.Share]. The borrower consumes the
-// slot of the loan as soon as it has seen it, and then opens the Share in that slot. The slot stays intact, because the lender
-// does not send lane.SlotCount further messages before the loan is returned.
+// This file lets a lender that has nothing else to do copy a part of its loan; see [lane.Share]. The borrower opens the Share
+// in the slot of the loan, and then consumes that slot. The slot stays intact, because the lender does not send
+// lane.SlotCount further messages before the loan is returned.
 
 // A help is a loan whose copying this rank has offered to share.
 type help struct {
@@ -35,15 +35,12 @@ func (n *Node) help(ctx context.Context) error {
 		if err := n.Wait(ctx, h.lane.consumedCondition(h.slots)); err != nil {
 			return err
 		}
-
-		if h.loan.Share.AwaitOpen(n.waiter.polls) {
-			n.copyParts(&h)
-		}
+		n.copyParts(&h)
 	}
 	return nil
 }
 
-// copyParts implements help for a loan whose Share is open.
+// copyParts implements help for a loan that the borrower has seen.
 func (n *Node) copyParts(h *help) {
 	peer := h.lane.peer
 	var mapped []byte
@@ -60,7 +57,7 @@ func (n *Node) copyParts(h *help) {
 		mapped = view.Bytes()
 	}
 
-	for h.loan.Share.Help(h.data, mapped, peer.pid) {
+	for h.lane.end.Help(&h.loan.Share, h.data, mapped, peer.pid) {
 		n.waiter.unannounced = true
 		n.Notify()
 	}
@@ -74,40 +71,39 @@ func (n *Node) forgetHelps() {
 	n.loans.helps = n.loans.helps[:0]
 }
 
-// Share lets the lender of f copy a part of it to the given chunk of j's result, and reports whether the lender has offered
-// that and it pays. The caller must then use Claim and FinishShare. A step that has been blocked calls Share
-// again for the same f. It cannot be another loan, because no other step runs meanwhile.
+// Share lets the lender of f copy a part of it to the given chunk of j's result, if the lender has offered that and it pays.
+// It reports whether it did. The caller must call it before Consume, and then use Claim and FinishShare before it shares
+// another loan.
 func (l *Lane) Share(f *Fragment, j *job.Job, chunk *job.Chunk) bool {
-	loans := &l.n.loans
-	if f.share == nil || loans.shared.IsOpen() {
-		return f.share != nil
+	if f.share == nil {
+		return false
 	}
 
+	loans := &l.n.loans
+	dst := j.Result.Bytes(chunk.Result, chunk.Len)
 	reply := l.n.Address(&j.Result, chunk.Result)
 	switch {
 	case reply.Segment != 0:
 		f.share.Reply = reply
 		loans.exposed = true
 		loans.writable = extent{j.Result.Shared, j.Result.Off, j.ResultLen}
-	case f.Data != nil && chunk.Len < lane.MinSharedMixed:
+	case f.Data != nil && chunk.Len < lane.MinSharedMixed, !lane.CanExpose(dst):
 		return false
 	}
 
-	loans.shared.Open(&f.share.Share, j.Result.Bytes(chunk.Result, chunk.Len), l.peer.pid)
-	loans.sharedBy = l
-	l.n.Notify()
+	loans.party.Open(&l.end, &f.share.Share, dst, l.peer.pid)
 	return true
 }
 
 // Claim returns the next byte range of the shared loan that this rank has to copy. If there is none, the caller must call
 // FinishShare.
-func (l *Lane) Claim() (start, end int, ok bool) { return l.n.loans.shared.Claim() }
+func (l *Lane) Claim() (start, end int, ok bool) { return l.n.loans.party.Claim() }
 
 // FinishShare reports whether all of f has been copied. If not, the caller must wait for c, and call Claim again.
 func (l *Lane) FinishShare(f *Fragment) (c Condition, done bool) {
-	shared := &l.n.loans.shared
-	c = Condition{peer: l.peer, offset: f.finishedOffset, value: shared.Awaited()}
-	if !shared.Done() {
+	party := &l.n.loans.party
+	c = Condition{peer: l.peer, offset: f.finishedOffset, value: party.Awaited()}
+	if !party.Done() {
 		return c, false
 	}
 
@@ -117,13 +113,4 @@ func (l *Lane) FinishShare(f *Fragment) (c Condition, done bool) {
 		loans.writable = extent{}
 	}
 	return c, true
-}
-
-// revokeShare ends a lender's access to this rank's result.
-func (n *Node) revokeShare() {
-	n.forgetHelps()
-	if !n.loans.shared.Revoke(n.peerTimeout()) {
-		n.Logger.Warn("a peer has not finished writing to this rank's result; do not use or free it until its process exits",
-			"peer_group_rank", n.loans.sharedBy.peer.rank)
-	}
 }

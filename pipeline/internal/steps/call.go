@@ -48,6 +48,7 @@ type message struct {
 	// settled is set if no piece of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
 	settled bool
+	shared  bool   // it is lent, and its lender may copy a part
 	turn    uint64 // on a lane, unless the call is alone; see intranode.Turns
 }
 

@@ -30,11 +30,11 @@ func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) 
 	if m.settled {
 		return true, nil
 	}
-	data, arrived, err := e.receive(c, from.Message, p)
+	data, arrived, err := e.receive(c, s, from.Message, p)
 	if !arrived || err != nil {
 		return false, err
 	}
-	if s.To.In == program.Result && m.Lent && e.node.LaneOf(from.Message).Share(&m.Fragment, c.job, p.chunk) {
+	if m.shared {
 		return e.copyShared(c, s, p)
 	}
 	if m.Lent {
@@ -109,7 +109,7 @@ func (e *Engine) reduce(c *Call, s *program.Step, p piece) (done bool, err error
 			continue
 		}
 
-		data, arrived, err := e.receive(c, from.Message, p)
+		data, arrived, err := e.receive(c, s, from.Message, p)
 		if !arrived || err != nil {
 			return false, err
 		}
@@ -160,9 +160,9 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 	return e.stream.ReduceScaled(wire.Job.Reducer, result, ranks, e.scaled...)
 }
 
-// receive returns piece p of the message from, if it has arrived. data is nil for a loan that needs
+// receive returns piece p of from, a message of s, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
-func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, arrived bool, err error) {
+func (e *Engine) receive(c *Call, s *program.Step, from *program.Message, p piece) (data []byte, arrived bool, err error) {
 	l := e.node.Lane(from.Peer, from.Lane)
 	if l == nil {
 		c.blockedOn = from.Peer
@@ -191,8 +191,12 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 		}
 
 		// Only the slot that announces the loan is consumed here. The loan itself lasts until returnLoans.
+		m.shared = s.Kind == program.Copy && s.To.In == program.Result && l.Share(&m.Fragment, c.job, p.chunk)
 		l.Consume()
 		c.hasBorrowed = true
+		if m.shared {
+			e.node.Notify()
+		}
 	}
 
 	if m.Data == nil {

@@ -114,7 +114,8 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	isMapped := loan.Address.Segment != 0
 	loan.Share.Offered = e.isIdle(c) && e.node.LaneOf(s.Messages[0]).CanShare(len(data), isMapped)
 	if !isMapped {
-		if !loan.Share.Offered && !e.prefersCMA(c, s, len(data)) {
+		pays := loan.Share.Offered || e.prefersCMA(c, s, len(data))
+		if !pays || !lane.CanExpose(data) {
 			return false
 		}
 		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(p.chunk.Source)

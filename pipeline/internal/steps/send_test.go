@@ -87,7 +87,11 @@ func (m cmaMemory) ReadCMA(dst []byte, _ int, from uintptr) error {
 
 // prepareCMA returns a broadcast in which rank 1 reads the root's private memory, and then calls afterRead.
 func (g *group) prepareCMA(afterRead func()) *collective {
-	c := g.prepare(broadcastOf(lane.MinCMA))
+	return g.prepareCMAOf(lane.MinCMA, afterRead)
+}
+
+func (g *group) prepareCMAOf(count int, afterRead func()) *collective {
+	c := g.prepare(broadcastOf(count))
 	source := &c.jobs[0].Source
 	source.InHugePages = true
 
