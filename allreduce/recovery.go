@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -115,8 +116,9 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // since that operation has not failed. A nil cause is [ErrInvalid]. On a rank that the others have excluded, Recover
 // returns [ErrEvicted].
 //
-// In all other respects, Recover is like [Group.Shrink]: it tests the links, admits spares, waits for Config.MinSize
-// ranks, and appears as a Shrink in metrics and traces. It has the same errors, and each of them also wraps cause.
+// In all other respects, Recover is like [Group.Shrink]: it compares the ranks' collectives, tests the links, admits
+// spares, waits for Config.MinSize ranks, and appears as a Shrink in metrics and traces. It has the same errors, and each
+// of them also wraps cause.
 // However, a missing rank does not make Recover time out. It times out only if the deadline of ctx expires, if the store
 // does not respond, or if the ranks repeatedly fail to connect within JoinTimeout. Do not pass the context of the call
 // that has timed out, because that context is done.
@@ -249,6 +251,10 @@ func (g *Group) patienceAfter(cause error, joiners []int) *membership.Patience {
 //
 // The first remaining rank logs a warning with the reason for which each rank is left out, unless it has closed the group.
 //
+// Shrink compares the collectives that the remaining ranks have begun in g, with each other and with those of a rank that
+// has closed g. If two ranks differ in a collective that both have begun, their results may be wrong. Shrink then returns
+// [ErrMismatch] on all remaining ranks, and so does every further call.
+//
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
 // If a live rank does not call Shrink within Config.JoinTimeout, or hangs inside it, the callers get an [ErrTimeout]
 // that names the straggler, and may call Shrink again. If the new group has had less than half of that time to connect,
@@ -271,8 +277,8 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 // message. Receive all messages and call Grow again.
 //
 // Otherwise it returns a new group, ordered by launch rank, that replaces g; the caller must still close
-// g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
-// usable. After other errors, call Shrink.
+// g. Like [Group.Shrink], Grow omits the ranks that fail meanwhile, and compares the collectives of the others.
+// After [ErrStoreLost], g may remain usable. After other errors, call [Group.Recover].
 //
 // If the store runs inside a rank and that rank closes the group, the store moves to another rank. A process
 // that starts afterward cannot find the store there, so Grow cannot admit it. A standalone store avoids this.
@@ -375,6 +381,7 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote, pat
 
 	var conns *bootstrap.Connections
 	err := g.control(ctx, op, func() (err error) {
+		vote.History = g.history(limited)
 		conns, err = g.conns.Change(limited, vote, patience)
 		return err
 	})
@@ -388,6 +395,23 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote, pat
 		next.lost = append(next.lost, g.member(rank))
 	}
 	return next, nil
+}
+
+// history returns this rank's collectives for its vote. Their digests can be read only between two collectives. After an
+// abort, a running collective returns in a moment. But in a healthy group, it may be waiting for the very rank that
+// the vote excludes, so history waits only briefly, and then returns just the latest calls.
+func (g *Group) history(ctx context.Context) membership.History {
+	const attempts = 100
+	for range attempts {
+		if g.mu.TryLock() {
+			defer g.mu.Unlock()
+			return g.health.History()
+		}
+		if !sleep.For(ctx, time.Millisecond) {
+			break
+		}
+	}
+	return g.health.RecentHistory()
 }
 
 // Agree returns the bitwise AND of the flags of all surviving ranks (MPIX_Comm_agree). Every rank on which

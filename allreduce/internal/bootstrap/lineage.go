@@ -259,6 +259,9 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote, patienc
 			call = "Recover"
 		}
 		err = cs.nameMissing(err, call, cs.node.Latest(), start)
+		if mismatch, ok := errors.AsType[*membership.Mismatch](err); ok {
+			err = cs.Health.ExplainMismatch(mismatch)
+		}
 		if !errors.Is(err, membership.ErrStoreLost) {
 			cs.Health.Publish(cs.Health.Attribute(err)) // the others must not wait for this rank in an operation
 		}

@@ -2,7 +2,6 @@ package health
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -23,7 +22,8 @@ import (
 // in the store, and every other rank compares its own with it. If any two ranks differ, at least one of them
 // differs from the posted history, so one message per rank suffices.
 //
-// A history is posted with each status query, and by the first rank that closes.
+// A history is posted with each status query, and by the first rank that closes. If the group is replaced instead, the
+// histories are part of the votes; see digests.go and membership.History.
 
 // historyLength is the number of calls that a history describes. If a mismatch holds up a rank's oldest call,
 // the mismatched call is one that a peer has overlapped with that call. The history therefore has room for the
@@ -36,19 +36,22 @@ type history struct {
 	Calls []byte // encoded fingerprints, oldest first
 
 	// These fields summarize all collectives, and are set only by a rank that is closing.
-	Count  uint64 `json:",omitempty"`
-	Digest uint64 `json:",omitempty"`
+	count, digest uint64
 }
 
 // history returns this rank's history, without the summary.
 func (b *blamer) history() history {
 	h := history{Rank: b.self()}
 	for _, call := range slices.Backward(b.ops.Calls(historyLength)) {
-		var encoded [wire.FingerprintSize]byte
-		call.Put(encoded[:])
-		h.Calls = append(h.Calls, encoded[:]...)
+		h.add(call)
 	}
 	return h
+}
+
+func (h *history) add(call wire.Fingerprint) {
+	var encoded [wire.FingerprintSize]byte
+	call.Put(encoded[:])
+	h.Calls = append(h.Calls, encoded[:]...)
 }
 
 // calls decodes h.Calls, as far as they are valid.
@@ -91,9 +94,8 @@ func maySignalMismatch(err error) bool {
 // findMismatchWithClosed is findMismatch for the history that the first rank to close has left in the store, if
 // there is one. A rank that has left answers no query, so this is the only way to compare with it.
 func (b *blamer) findMismatchWithClosed(state *membership.State) error {
-	var first history
-	_ = json.Unmarshal([]byte(state.Notices[membership.FirstToClose].Text), &first) // otherwise it has no calls
-	return b.findMismatch(&first)
+	first, _ := membership.ParseHistory(state.Notices[membership.FirstToClose].Text) // otherwise it has no calls
+	return b.findMismatch(new(latestOf(&first)))
 }
 
 // hasFirstHistory reports whether state holds the history of the first rank that closed.
@@ -108,21 +110,18 @@ func (c *closer) compareWithFirstToClose(ctx context.Context) error {
 		return nil
 	}
 
-	own := c.history()
-	own.Count = c.ops.Begun()
-	own.Digest = c.ops.Digest()
-	text, _ := json.Marshal(own) // cannot fail: numbers and bytes only
-	notice := c.awaitFirstHistory(ctx, string(text))
+	own := c.History()
+	notice := c.awaitFirstHistory(ctx, own.Text())
 	if notice.Revision == 0 {
 		c.log.Debug("closing without comparing the ranks' calls, because the store has not answered")
 		return nil
 	}
 
-	var first history
-	if err := json.Unmarshal([]byte(notice.Text), &first); err != nil {
+	first, err := membership.ParseHistory(notice.Text)
+	if err != nil {
 		return fmt.Errorf("decode the calls of the first rank that closed: %w", err)
 	}
-	return c.compareHistories(&first, &own)
+	return c.compareHistories(new(latestOf(&first)), new(latestOf(&own)))
 }
 
 // awaitFirstHistory posts own unless another rank was first, and returns the notice that won. It returns
@@ -158,11 +157,11 @@ func (r *roster) describeClose(h *history) string {
 
 // compareHistories returns an errs.ErrMismatch if this rank's history differs from first.
 func (c *closer) compareHistories(first, own *history) error {
-	if first.Count != own.Count {
+	if first.count != own.count {
 		return fmt.Errorf("%w: %s, but %s; they differ in the number of collectives",
 			errs.ErrMismatch, c.describeClose(first), c.describeClose(own))
 	}
-	if first.Digest == own.Digest {
+	if first.digest == own.digest {
 		return nil
 	}
 

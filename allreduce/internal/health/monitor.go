@@ -149,6 +149,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, inquiry: &m.inquiry}
 	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers, inquiry: &m.inquiry}
 
+	gen.ReportHistory(m.RecentHistory)
 	cfg.Related.add(m)
 	m.tasks.Go(m.follow)
 	return m

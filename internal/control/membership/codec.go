@@ -167,6 +167,10 @@ func (c *codec) length(n int) int {
 	return n
 }
 
+// atEnd reports whether a value that is being decoded has no further fields. The saved state of a store may hold values
+// of an earlier release, so a message calls atEnd before the fields that those lack.
+func (c *codec) atEnd() bool { return c.decoding && c.rest == "" }
+
 func (c *codec) int(fields ...*int)     { codeNumbers(c, fields) }
 func (c *codec) uint(fields ...*uint64) { codeNumbers(c, fields) }
 
@@ -226,4 +230,17 @@ func codeList[T any](c *codec, list *[]T, element func(*T, *codec)) {
 	for i := range *list {
 		element(&(*list)[i], c)
 	}
+}
+
+func codeOptional[T any](c *codec, field **T, element func(*T, *codec)) {
+	present := *field != nil
+	c.bool(&present)
+	if !present {
+		return
+	}
+
+	if c.decoding {
+		*field = new(T)
+	}
+	element(*field, c)
 }

@@ -64,7 +64,7 @@ func TestReferenceOutOfRange(t *testing.T) {
 // emptyMessages returns a new message of each type.
 func emptyMessages() []message {
 	return []message{&Record{}, &Abort{}, &Departure{}, &presence{}, &summary{}, &gathered{}, &agreement{}, new(duplicates), &reply{},
-		&request{}, &response{}}
+		&request{}, &response{}, &History{}}
 }
 
 // FuzzDecode checks that whatever decodes as some message survives a round trip.

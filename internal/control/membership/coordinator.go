@@ -578,7 +578,10 @@ func (t *tally) commit() *txn {
 
 	old := &t.record.value
 	members := t.replenish(survivors, allGrow)
-	if len(members) < old.MinSize && len(survivors) == len(old.Members) {
+	mismatch := t.findMismatch(survivors)
+	if mismatch != nil {
+		members = survivors // the run ends here
+	} else if len(members) < old.MinSize && len(survivors) == len(old.Members) {
 		// The group is too small, and the next record would have the same members, so wait for replacements. A
 		// record that evicts a rank is committed even if it is too small, because the eviction is what gets that
 		// rank restarted.
@@ -603,6 +606,7 @@ func (t *tally) commit() *txn {
 		Terms:      old.Terms,
 		Members:    members,
 		Lost:       t.lostAfter(members),
+		Mismatch:   mismatch,
 	}
 	next.StoreEnding = old.StoreEnding || losesStore
 	next.SuspectLink = t.suspectLink(&next)

@@ -44,6 +44,7 @@
 //	protocol   machine.go             one participant, as a state machine without I/O
 //	           coordinator.go         the rules by which the record changes
 //	           auto.go                the rules for workers
+//	           history.go             the comparison of the members' collectives
 //	runtime    node.go, driver.go     one machine, connected to the store and the clock
 //	           session.go, lease.go   what the nodes of a process share
 //	           family.go, channel.go  the control channel

@@ -21,14 +21,6 @@ func (r *Reason) code(c *codec) {
 	c.string(&r.Text)
 }
 
-// reasons codes the last field of a message. A store with a saved state may hold values that end before that field.
-func (c *codec) reasons(list *[]Reason) {
-	if c.decoding && c.rest == "" {
-		return
-	}
-	codeList(c, list, (*Reason).code)
-}
-
 // Excluding returns v with the given ranks of r added to its exclusions. why is the text of their Reason.
 func (v Vote) Excluding(r *Record, ranks []int, why string) Vote {
 	v.Exclude = slices.Concat(v.Exclude, ranks)

@@ -57,6 +57,7 @@ func (n *Node) awaitGeneration(ctx context.Context) (*Generation, error) {
 				revision: n.m.public.record.revision,
 			}
 			n.peers = newPeerView(&g.Record, g.Self)
+			n.history = nil
 			n.family.detector.prune()
 			return true, nil
 		}
@@ -178,7 +179,7 @@ const (
 	Warning                   // for all members to log
 	Fallback                  // a transport does not connect all members
 	Inspection                // see Inspect
-	FirstToClose              // describes the collectives of the first member that closed
+	FirstToClose              // the History of the first member that closed
 	Exclusion                 // see announceExclusion
 	Recovery                  // see announceLater
 	numTopics

@@ -76,15 +76,16 @@ type Node struct {
 	// session.mu guards the fields below, except m.self and m.founder. They are constant, apart from the one change
 	// that adoptRank makes while no other goroutine reads the launch rank.
 	m            machine
-	peers        peerView      // of m.current
-	changed      chan struct{} // closed and replaced whenever the result of a wait may have changed
-	failure      error         // permanent, and only of this node
-	refusal      error         // why Next is not going to return a first generation
-	gone         bool          // Leave has returned
-	followsAll   bool          // the session keeps m.all up to date
-	displaced    bool          // another node of this process may request its slot
-	successors   []*Member     // see nextSuccessor
-	successorsOf uint64        // the ID of their record
+	peers        peerView       // of m.current
+	history      func() History // of m.current, or nil; see Generation.ReportHistory
+	changed      chan struct{}  // closed and replaced whenever the result of a wait may have changed
+	failure      error          // permanent, and only of this node
+	refusal      error          // why Next is not going to return a first generation
+	gone         bool           // Leave has returned
+	followsAll   bool           // the session keeps m.all up to date
+	displaced    bool           // another node of this process may request its slot
+	successors   []*Member      // see nextSuccessor
+	successorsOf uint64         // the ID of their record
 }
 
 // Open starts a node that asks to join the lineage. Call [Node.Next] to wait for the first generation. Such a

@@ -88,6 +88,9 @@ type Record struct {
 	// that member has handed the store over, because a handover does not change the record.
 	StoreEnding bool
 
+	// Mismatch is set if the members have made different collectives in the previous generation; see history.go.
+	Mismatch *Mismatch
+
 	// Finished marks a record without members, which tells late replacements that the run is over.
 	// Closed then holds the launch ranks that ended it.
 	Finished bool
@@ -163,7 +166,14 @@ func (r *Record) code(c *codec) {
 	c.strings(&r.Evicted)
 	c.ints(&r.Lost)
 	c.ints(&r.Closed)
-	c.reasons(&r.Reasons)
+	if c.atEnd() {
+		return
+	}
+	codeList(c, &r.Reasons, (*Reason).code)
+	if c.atEnd() {
+		return
+	}
+	codeOptional(c, &r.Mismatch, (*Mismatch).code)
 }
 
 // findSlot returns the index of slot in members, which are ordered by slot, or the index at which it
@@ -219,6 +229,8 @@ type Vote struct {
 	Grow        bool   // admit joining ranks, provided that all voters agree
 	Exclude     []int  // ranks to evict without waiting for them
 	Collectives uint64 // the number that the voter has started in this generation
+	// History describes those collectives. It may be zero.
+	History History
 	// SuspectLink is empty, or holds two ranks whose link may be broken although the abort of this generation
 	// does not say so. The link may have failed in a subgroup, for example.
 	SuspectLink []int
@@ -305,7 +317,14 @@ func (p *presence) code(c *codec) {
 	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
 	c.strings(&p.values)
-	c.reasons(&p.vote.reasons)
+	if c.atEnd() {
+		return
+	}
+	codeList(c, &p.vote.reasons, (*Reason).code)
+	if c.atEnd() {
+		return
+	}
+	p.vote.History.code(c)
 }
 
 // summary is what the members need to know about each other's keys.

@@ -45,12 +45,20 @@ func (n *Node) Use(gen *Generation) {
 
 // Change votes for a successor of the generation in use, and returns once a successor has connected. If a new
 // generation fails to connect because of another member, Change votes again. The ranks in vote refer to the
-// generation in use. After an error, Change may be called again.
+// generation in use. After an error, Change may be called again. If the histories in the votes differ, the error is a
+// *Mismatch.
 //
 // Without patience, only ctx limits the call. If its deadline expires while Change is waiting for other members, the
 // error is an *rdzv.MissingError, whose ranks refer to the result of Latest. With patience, Change also applies the
 // join timeout itself, and excludes stuck members; see stuck.go.
 func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane, patience *Patience) error {
+	if mismatch := n.latest.Mismatch; mismatch != nil {
+		return mismatch
+	}
+	if n.latest != n.inUse { // the history was compared when the generation in use was replaced
+		vote.History = History{}
+	}
+
 	start := n.sys.now()
 	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
 	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
@@ -82,7 +90,8 @@ func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane, patience 
 
 // hasTimedOut reports whether the deadline of ctx explains err, the failure to vote for a generation or to connect it.
 func hasTimedOut(ctx context.Context, err error) bool {
-	hasOtherCause := errors.Is(err, ErrEvicted) || errors.Is(err, ErrTooFewRanks) || errors.Is(err, ErrStoreLost)
+	_, isMismatch := errors.AsType[*Mismatch](err)
+	hasOtherCause := isMismatch || errors.Is(err, ErrEvicted) || errors.Is(err, ErrTooFewRanks) || errors.Is(err, ErrStoreLost)
 	return errors.Is(ctx.Err(), context.DeadlineExceeded) && !hasOtherCause
 }
 
@@ -139,6 +148,9 @@ func (n *Node) connect(ctx context.Context, plane DataPlane) error {
 	failures := 0
 	for {
 		gen := n.latest
+		if gen.Mismatch != nil {
+			return gen.Mismatch
+		}
 		if len(gen.Members) < gen.MinSize {
 			if err := n.awaitReplacements(ctx); err != nil {
 				return err

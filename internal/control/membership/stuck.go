@@ -186,7 +186,11 @@ func (n *Node) voteInRecoveringParents() {
 			return child.family == parent.family && slices.Contains(child.ancestors, parent.lineage) && child.m.request.voted
 		}
 		if needsVote && slices.ContainsFunc(n.nodes, isVotingChild) {
-			m.vote(&Vote{})
+			var vote Vote
+			if parent.history != nil {
+				vote.History = parent.history()
+			}
+			m.vote(&vote)
 			parent.wakeAll()
 		}
 	}
