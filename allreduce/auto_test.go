@@ -101,7 +101,7 @@ func (f *fleet) rejoin(workers ...int) {
 	for _, w := range workers {
 		f.groups[w].Close()
 		<-time.After(time.Second)
-		f.start(w)
+		f.startOn(w, f.clients[w])
 	}
 }
 
@@ -179,6 +179,20 @@ func TestJoinTimeoutCountsWorkers(t *testing.T) {
 			"(not counting 1 with a rank; set RINGO_RANK=auto on all workers or on none)")
 		assert.Error(t, <-f.results[1])
 		assert.Error(t, <-f.results[2])
+	})
+}
+
+func TestJoinTimeoutOfRankMentionsWorkers(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		f := newFleet(t, 2, cfg)
+		f.cfg.Rank = 0
+		f.start(0)
+		<-time.After(10 * time.Second)
+		f.cfg.Rank = allreduce.AutoRank
+		f.start(1)
+
+		assert.ErrorContains(t, <-f.results[0], "not counting 1 without a rank; set RINGO_RANK=auto on all workers or on none")
+		assert.Error(t, <-f.results[1])
 	})
 }
 
@@ -461,16 +475,176 @@ func TestLateWorkerDoesNotReviveWaitingOnes(t *testing.T) {
 	}
 }
 
-// The store cannot tell the replacement from the survivor, which must be able to join again.
-func TestOneWorkerFollowsSoleSurvivor(t *testing.T) {
+// newEagerFleet returns a fleet in which a single worker is enough for a run.
+func newEagerFleet(t *testing.T, size int, cfg allreduce.Config) *fleet {
+	cfg.MinSize = 1
+	return newFleet(t, size, cfg)
+}
+
+// requireFinished starts the workers, and checks that they get ErrFinished.
+func (f *fleet) requireFinished(workers ...int) {
+	f.t.Helper()
+	f.start(workers...)
+	for _, w := range workers {
+		require.ErrorIs(f.t, <-f.results[w], allreduce.ErrFinished)
+	}
+}
+
+func TestRestartedWorkersDoNotRepeatFinishedJob(t *testing.T) {
+	tests := map[string]func(*testing.T, allreduce.Config){
+		"as many as have finished": func(t *testing.T, cfg allreduce.Config) {
+			f := newEagerFleet(t, 2, cfg)
+			f.run(0, 1)
+			f.crash(1)
+			f.requireOn(f.shrink, 0)
+			f.close()
+			f.requireFinished(2)
+			f.run(3, 4)
+		},
+		"more than have finished": func(t *testing.T, cfg allreduce.Config) {
+			f := newEagerFleet(t, 3, cfg)
+			f.run(0, 1, 2)
+			f.crash(1)
+			f.crash(2)
+			f.requireOn(f.shrink, 0)
+			f.close()
+			f.requireFinished(3, 4)
+		},
+		"it has missed the start": func(t *testing.T, cfg allreduce.Config) {
+			f := newEagerFleet(t, 2, cfg)
+			f.run(0)
+			f.close()
+			f.requireFinished(1)
+		},
+		"another has replaced it": func(t *testing.T, cfg allreduce.Config) {
+			f := newEagerFleet(t, 2, cfg)
+			f.run(0, 1)
+			f.start(2)
+			f.crash(1)
+			f.requireOn(f.shrink, 0)
+			f.requireOn(f.grow, 0)
+			f.await(2)
+			f.close()
+			f.requireFinished(3)
+		},
+		"the survivor has joined again": func(t *testing.T, cfg allreduce.Config) {
+			f := newEagerFleet(t, 2, cfg)
+			f.run(0, 1)
+			f.crash(1)
+			f.requireOn(f.shrink, 0)
+			f.rejoin(0)
+			f.await(0)
+			f.requireGroup(0)
+			f.close()
+			f.requireFinished(2)
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) { inVirtualTime(t, test) })
+	}
+}
+
+// The new worker is there before the second member is back, and would complete the run.
+func TestNewWorkerDoesNotDisplaceReturningMember(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-		cfg.MinSize = 1
 		f := newFleet(t, 2, cfg)
 		f.run(0, 1)
-		f.crash(1)
-		f.requireOn(f.shrink, 0)
+		f.start(2)
+		<-time.After(time.Second)
 		f.close()
-		f.run(2)
+
+		f.startOn(0, f.clients[0])
+		f.start(3)
+		<-time.After(time.Second)
+		f.startOn(1, f.clients[1])
+		f.await(0, 1)
+		f.requireGroup(0, 1)
+
+		<-time.After(time.Second)
+		f.close()
+		assert.ErrorIs(t, <-f.results[2], allreduce.ErrFinished)
+		assert.ErrorIs(t, <-f.results[3], allreduce.ErrFinished)
+	})
+}
+
+// A restartingStore is a client of a fleet's store, which the test replaces with an empty one.
+type restartingStore struct {
+	*rdzv.MemoryClient
+	emptySince time.Time
+	successor  chan *rdzv.Memory
+}
+
+func (s *restartingStore) EmptySince() time.Time { return s.emptySince }
+
+func (s *restartingStore) DialSuccessor(ctx context.Context) (rdzv.Store, error) {
+	select {
+	case store := <-s.successor:
+		return store.Client(), nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// restartStore runs workers 0 and 1, replaces their store, and starts workers 2 and 3 in the new store. The old workers
+// find that store after delay.
+func restartStore(t *testing.T, cfg allreduce.Config, delay time.Duration) *fleet {
+	f := newEagerFleet(t, 2, cfg)
+	successor := make(chan *rdzv.Memory, 2)
+	start := func(emptySince time.Time, workers ...int) {
+		for _, w := range workers {
+			f.clients[w] = f.store.Client()
+			f.startOn(w, &restartingStore{MemoryClient: f.clients[w], emptySince: emptySince, successor: successor})
+		}
+	}
+	start(time.Time{}, 0, 1)
+	f.await(0, 1)
+
+	f.store.Close()
+	f.store = rdzv.NewMemory()
+	start(time.Now(), 2, 3)
+	<-time.After(delay)
+	successor <- f.store
+	successor <- f.store
+	return f
+}
+
+func TestRestartedStoreStartsNoSecondRun(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		f := restartStore(t, cfg, startDelay-time.Second)
+		<-time.After(3 * defaultJoinTimeout)
+		require.Empty(t, f.results[2])
+		f.requireGroup(0, 1)
+
+		f.close()
+		assert.ErrorIs(t, <-f.results[2], allreduce.ErrFinished)
+		assert.ErrorIs(t, <-f.results[3], allreduce.ErrFinished)
+	})
+}
+
+func TestRestartedStoreStartsJobAgainAfterFailure(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		f := restartStore(t, cfg, 0)
+		<-time.After(time.Minute)
+
+		f.groups[0].Abort(errors.New("the program has failed"))
+		<-time.After(time.Minute)
+		require.Empty(t, f.results[2], "the members have yet to close the group")
+		f.close()
+		f.await(2, 3)
+		f.requireGroup(2, 3)
+	})
+}
+
+func TestFirstRunEndsIfItFindsSecondInRestartedStore(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		f := restartStore(t, cfg, 2*startDelay)
+		f.await(2, 3)
+		synctest.Wait()
+
+		for _, err := range f.on(f.barrier, 0, 1) {
+			assert.ErrorIs(t, err, allreduce.ErrEvicted)
+		}
+		f.requireGroup(2, 3)
 	})
 }
 

@@ -57,7 +57,8 @@ import (
 // On a spare (see Config.Spares), Join blocks until a member fails and the spare takes its place. A spare
 // or a replacement that is no longer needed gets [ErrFinished].
 //
-// Identical processes need no ranks of their own; see [AutoRank].
+// Identical processes need no ranks of their own; see [AutoRank]. Such a worker gets [ErrFinished] too if it arrives after
+// its job has finished, unless it was a member, or so many workers arrive that they must be a new run.
 func Join(ctx context.Context, c Config) (*Group, error) {
 	c, err := c.complete()
 	if err != nil {

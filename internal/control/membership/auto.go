@@ -17,6 +17,7 @@ package membership
 import (
 	"cmp"
 	"context"
+	"hash/maphash"
 	"slices"
 	"time"
 
@@ -64,7 +65,7 @@ func (v *view) workers() (fresh, waiting []Member) {
 	for _, p := range v.candidates() {
 		switch {
 		case !p.self.isWorker():
-		case p.ready:
+		case p.hasWaited():
 			waiting = append(waiting, p.self)
 		default:
 			fresh = append(fresh, p.self)
@@ -73,27 +74,102 @@ func (v *view) workers() (fresh, waiting []Member) {
 	return fresh, waiting
 }
 
-// contenders returns those of v.workers that may take part in the next run. All others are too late: they have been
-// started for a run that has finished, and must not run the job again.
+// originSeed is constant within a process.
+var originSeed = maphash.MakeSeed()
+
+// originOf returns Member.Origin for a worker in the given process. All workers of a process have the same origin, except
+// in a test that simulates processes by giving each its own client of an in-process store.
+func originOf(process uint64, c *Config) uint64 {
+	origin := process + 1 // 0 is no origin
+	if client := sessionKeyOf(c).store; client != nil && client.InProcess() && !c.Auto.PerProcess {
+		origin ^= maphash.Comparable(originSeed, client)
+	}
+	return origin
+}
+
+// noteWorkers completes last, the record that marks the run in t as finished, if that is a run of workers.
 //
-// A fresh worker may replace a lost member or a spare, or be the first of a new run. Only their number tells: a new
-// run has more workers than the old one lacked, or as many as have finished it.
+// Further workers may be on their way to the run: one for each place that was empty at the end, and one for each worker
+// that has failed and is being restarted. The two kinds are mostly the same workers, so the larger number counts.
+func (t *tally) noteWorkers(last *Record) {
+	old := &t.record.value
+	size := 0
+	for _, rank := range t.departed {
+		if m := &old.Members[rank]; m.Origin != 0 {
+			last.Finishers = append(last.Finishers, m.Origin)
+			size = max(size, m.WorldSize)
+		}
+	}
+	if len(last.Finishers) > 0 {
+		last.Stragglers = max(size-len(last.Closed), old.Losses+len(t.missing))
+	}
+}
+
+// expectedBack returns the origins of the members of the abandoned run in v that may call Join again.
+func (v *view) expectedBack() []uint64 {
+	last := &v.record.value
+	if last.Finished {
+		return last.Finishers
+	}
+
+	// If some members have left, they have probably done so because the others crashed. If nobody has left, all may only
+	// have been cut off.
+	var origins []uint64
+	for _, m := range last.Members {
+		if len(v.left) == 0 || v.left[m.ID] != nil {
+			origins = append(origins, m.Origin)
+		}
+	}
+	return origins
+}
+
+// splitReturning divides workers into the members of the abandoned run in v that have called Join again, and the others.
+// allBack reports whether no further member is expected.
+func (v *view) splitReturning(workers []Member) (returning, others []Member, allBack bool) {
+	origins := v.expectedBack()
+	expected := map[uint64]int{} // a process can run several workers
+	for _, origin := range origins {
+		expected[origin]++
+	}
+
+	for _, m := range workers {
+		if m.Origin != 0 && expected[m.Origin] > 0 {
+			expected[m.Origin]--
+			returning = append(returning, m)
+		} else {
+			others = append(others, m)
+		}
+	}
+	return returning, others, len(returning) == len(origins)
+}
+
+// contenders returns those of v.workers that may take part in the next run, with the returning members first. All
+// others are too late: they have been started for a run that has finished, and must not run the job again.
+//
+// After a finished run, another begins only if one of its members asks for it by calling Join again, or if the new
+// workers are too many to be stragglers.
 func (v *view) contenders(f *family) (fresh, waiting []Member) {
 	fresh, waiting = v.workers()
-	last := &v.record.value
-	mayBeMembers := len(fresh) >= len(last.Closed)
+	returning, others, allBack := v.splitReturning(fresh)
+	fresh = slices.Concat(returning, others)
 
-	switch {
+	switch last := &v.record.value; {
 	case !last.Finished:
 		return fresh, waiting
-	case mayBeMembers && f.auto.suffices(fresh):
-		// The members may have called Join again. The run starts in any case, so the waiting workers may fill it up.
+	case len(returning) > 0 && allBack && f.auto.suffices(fresh):
+		// The run starts in any case, so the waiting workers may fill it up.
 		return fresh, waiting
-	case mayBeMembers || len(fresh) > len(last.Lost)+f.spares:
+	case len(returning) > 0 || (len(fresh) > 0 && len(fresh) > last.maxStragglers(fresh[0].WorldSize)+f.spares):
 		return fresh, nil
 	default:
 		return nil, nil
 	}
+}
+
+// maxStragglers returns how many new workers with the given world size may belong to the finished run that r describes.
+// Workers that fill every place are a new run, however many the old one has lost.
+func (r *Record) maxStragglers(worldSize int) int {
+	return min(max(r.Stragglers, len(r.Lost)), worldSize-1) // the record of an earlier release has only Lost
 }
 
 // isTooLate reports whether the run in v has finished, and the worker of f is no contender for the next.
@@ -144,12 +220,14 @@ func (r *reviewer) numberWorkers(t *tally) []Member {
 	}
 
 	size := workers[0].WorldSize
-	fresh, _ := t.workers()
-	complete := len(workers) == size && len(fresh) >= min(t.expectedBack(), size)
+	complete := len(workers) == size && !t.mayDisplaceMember(workers)
 
 	// As in firstGeneration, workers that disagree on the size form a group in order to report that.
 	mismatch := slices.ContainsFunc(workers, func(m Member) bool { return m.WorldSize != size })
 	if !mismatch && !complete && !r.hasWaitedForMore(r.family.auto.suffices(workers)) {
+		return nil
+	}
+	if r.isStoreTooYoung(t) {
 		return nil
 	}
 
@@ -189,25 +267,17 @@ func (v *view) hasRequestFrom(m *Member) bool {
 	return slices.ContainsFunc(v.candidates(), func(p *presence) bool { return p.self.sharesProcess(m) })
 }
 
-// expectedBack returns how many members of the abandoned run in t may be about to return. Until as many fresh
-// workers have arrived, the waiting ones take their places only after the start delay.
+// mayDisplaceMember reports whether a run of workers would fill the place of a member that may be about to return. Such a
+// run starts only after the start delay.
 //
 // Suppose that the four members of a run close their group and call Join again, while a fifth worker is waiting.
 // When the last member has left, the other three and the fifth worker would be enough. But the last member has
 // the program's state, and asks to join a moment later.
-func (t *tally) expectedBack() int {
-	switch {
-	case t.record.value.Finished:
-		// The record has no members anymore, but lists those that have closed the group.
-		return len(t.record.value.Closed)
-	case len(t.departed) > 0:
-		// The members that have left may call Join again. They have probably left because the missing members crashed,
-		// so the missing members are not expected back.
-		return len(t.departed)
-	default:
-		// Nobody has left, so all may be restarting, or may only have been cut off.
-		return len(t.missing)
-	}
+func (v *view) mayDisplaceMember(workers []Member) bool {
+	returning, others, allBack := v.splitReturning(workers)
+	wasWaiting := func(m Member) bool { return v.present[m.ID].value.hasWaited() }
+	isRelaunch := len(returning) == 0 && !slices.ContainsFunc(others, wasWaiting)
+	return !allBack && len(others) > 0 && !isRelaunch
 }
 
 // hasWaitedForMore reports whether there have been enough workers for the whole start delay. enough says whether
@@ -254,7 +324,7 @@ func (n *Node) adoptRank(gen *Generation) {
 
 // hasPredecessor reports whether r has a member that must be gone before the group can admit the applicant. That is
 // the member with its launch rank or, for a worker, one that its own process has closed. Such a worker has called
-// Join again, and stays fresh in case the other members do the same; see expectedBack.
+// Join again, and stays fresh in case the other members do the same; see mayDisplaceMember.
 func (a *applicant) hasPredecessor(r *Record) bool {
 	self := &a.m.self
 	if !self.isWorker() {

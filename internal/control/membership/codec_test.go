@@ -2,6 +2,7 @@ package membership
 
 import (
 	"encoding/binary"
+	"encoding/hex"
 	"math"
 	"slices"
 	"strings"
@@ -86,13 +87,29 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// The saved state of a store can hold records that end before the field Reasons.
-func TestRecordWithoutReasons(t *testing.T) {
-	want := Record{ID: 1, Generation: 2, Members: []Member{{ID: "a"}}, Evicted: []string{"b"}}
-	encoded := encode(&want)
-	require.Zero(t, encoded[len(encoded)-1], "the number of reasons")
+// The saved state of a store can hold values of earlier releases, which end before the latest fields.
+func TestValuesOfEarlierReleases(t *testing.T) {
+	m := Member{ID: "abcd", Slot: 1, WorldSize: 3, LaunchRank: 1, Host: "host", PID: 4, Process: 5, Beacon: "tcp:a", Late: true}
+	running := Record{ID: 1, Generation: 2, Fence: 9, Size: 3, Members: []Member{m}, Evicted: []string{"b"}, Lost: []int{0}}
+	withReasons := running
+	withReasons.Reasons = []Reason{{Text: "exited"}}
+	vote := Vote{Collectives: 7, Exclude: []int{0}, reasons: []Reason{{Text: "stuck"}}}
 
-	var got Record
-	require.NoError(t, decode(encoded[:len(encoded)-1], &got))
-	require.Equal(t, want, got)
+	const record = "0302120406000000000002086162636408686f7374000a7463703a61020602080a0000020000020262020000"
+	tests := []struct {
+		stored    string
+		got, want message
+	}{
+		{record, &Record{}, &running},
+		{record + "02000c657869746564", &Record{}, &withReasons},
+		{"03021200000000020000000000020004020400", &Record{}, &Record{ID: 1, Fence: 9, Finished: true, Lost: []int{0}, Closed: []int{1, 2}}},
+		{"030200086162636408686f7374000a7463703a61020602080a00000200000002", &presence{}, &presence{version: 1, self: m, ready: true}},
+		{"030402020000000000000200000e000000000002000a737475636b", &presence{}, &presence{version: 2, record: 1, voted: true, vote: vote}},
+	}
+	for _, test := range tests {
+		stored, err := hex.DecodeString(test.stored)
+		require.NoError(t, err)
+		require.NoError(t, decode(stored, test.got))
+		require.Equal(t, test.want, test.got)
+	}
 }

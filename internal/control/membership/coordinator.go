@@ -156,7 +156,7 @@ func (v *view) cleanUp(parent *Record) *txn {
 
 // finish returns a transaction that marks an abandoned run as finished, so that spares and replacements stop
 // waiting for it. It returns nil if the run has failed. It also returns nil if no process can be waiting,
-// because the job has no spares, no lost ranks and no candidates.
+// because the job has no spares, no lost ranks, no missing workers and no candidates.
 func (t *tally) finish() *txn {
 	old := &t.record.value
 	last := Record{Fence: old.Fence, Lost: t.lostAfter(nil), Finished: true}
@@ -174,25 +174,30 @@ func (t *tally) finish() *txn {
 		return nil
 	}
 
+	t.noteWorkers(&last)
 	hasSpares := old.Members[0].Standby
-	if !hasSpares && len(last.Lost) == 0 && len(t.candidates()) == 0 {
+	if !hasSpares && len(last.Lost) == 0 && last.Stragglers == 0 && len(t.candidates()) == 0 {
 		return nil
 	}
 	return t.replaceRecord(last)
 }
 
-// lostAfter returns Record.Lost for a successor with the given members.
-func (t *tally) lostAfter(members []Member) []int {
-	old := &t.record.value
-	lost := slices.Clone(old.Lost)
-	for rank, m := range old.Members {
+// lostIn returns the launch ranks of the members that a successor with the given members omits, unless they have left in
+// good order.
+func (t *tally) lostIn(members []Member) (lost []int) {
+	for rank, m := range t.record.value.Members {
 		departure := t.left[m.ID]
 		orderly := slices.Contains(t.closing, rank) || (departure != nil && departure.value.Orderly)
 		if !orderly && !holdsSlot(members, m.Slot, m.ID) {
 			lost = append(lost, m.LaunchRank)
 		}
 	}
+	return lost
+}
 
+// lostAfter returns Record.Lost for a successor with the given members.
+func (t *tally) lostAfter(members []Member) []int {
+	lost := slices.Concat(t.record.value.Lost, t.lostIn(members))
 	lost = slices.DeleteFunc(lost, func(launchRank int) bool { return hasLaunchRank(members, launchRank) })
 	slices.Sort(lost)
 	return slices.Compact(lost)
@@ -363,7 +368,7 @@ func (t *tally) serveCandidates(lease rendezvous.LeaseID, timers timers) *txn {
 	// finished job again.
 	founders, later := t.founders()
 	members, complete := firstGeneration(founders)
-	isFresh := func(m Member) bool { return !t.present[m.ID].value.ready }
+	isFresh := func(m Member) bool { return !t.present[m.ID].value.hasWaited() }
 	if complete && (!t.record.value.Finished || slices.ContainsFunc(members, isFresh)) {
 		if timers.reviewer.awaitsSpare(t) {
 			return nil
@@ -606,6 +611,7 @@ func (t *tally) commit() *txn {
 		Terms:      old.Terms,
 		Members:    members,
 		Lost:       t.lostAfter(members),
+		Losses:     old.Losses + len(t.lostIn(members)),
 		Mismatch:   mismatch,
 	}
 	next.StoreEnding = old.StoreEnding || losesStore

@@ -61,6 +61,9 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 		// about the wait.
 		return &rdzv.MissingError{WorldSize: len(gen.Members), Err: err}
 	}
+	if fresh, waiting := v.workers(); t.abandoned() && len(fresh)+len(waiting) > 0 {
+		err = fmt.Errorf("%w (not counting %d without a rank; %s)", err, len(fresh)+len(waiting), adviceOnMixing)
+	}
 	size, missing := t.awaited(self.WorldSize, arrived)
 	return &rdzv.MissingError{WorldSize: size, Missing: missing, Err: err}
 }
@@ -257,7 +260,8 @@ func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 func (n *Node) diagnoseStart(v *view, err error) error {
 	arrivals := v.describeArrivals(&n.m.self, n.family.auto.StartSize)
 	if v.isTooLate(n.family) {
-		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
+		needed := v.record.value.maxStragglers(n.m.self.WorldSize) + n.family.spares + 1
+		return fmt.Errorf("%w: %s; a new run needs %d new workers, or a new job ID (RINGO_JOB)", ErrFinished, arrivals, needed)
 	}
 	if missing := len(v.tally().missing); missing > 0 && n.family.auto.suffices(v.lineup(n.family)) {
 		return fmt.Errorf("%s, but %d members of the previous run have lost the store and may still be running; "+
@@ -265,6 +269,9 @@ func (n *Node) diagnoseStart(v *view, err error) error {
 	}
 	return fmt.Errorf("%s: %w", arrivals, err)
 }
+
+// adviceOnMixing is for processes with and without ranks, which cannot start a run together.
+const adviceOnMixing = "set RINGO_RANK=auto on all workers or on none"
 
 // describeArrivals says how far a run of workers is from starting. self is one of them.
 func (v *view) describeArrivals(self *Member, startSize int) string {
@@ -276,7 +283,7 @@ func (v *view) describeArrivals(self *Member, startSize int) string {
 		text += fmt.Sprintf(", and MinSize (RINGO_MIN_SIZE) is %d", startSize)
 	}
 	if numbered := len(v.candidates()) - arrived; numbered > 0 {
-		text += fmt.Sprintf(" (not counting %d with a rank; set RINGO_RANK=auto on all workers or on none)", numbered)
+		text += fmt.Sprintf(" (not counting %d with a rank; %s)", numbered, adviceOnMixing)
 	}
 	return text
 }

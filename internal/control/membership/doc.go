@@ -47,6 +47,7 @@
 //	           history.go             the comparison of the members' collectives
 //	runtime    node.go, driver.go     one machine, connected to the store and the clock
 //	           session.go, lease.go   what the nodes of a process share
+//	           restart.go             what a worker does if the store restarts without its state
 //	           family.go, channel.go  the control channel
 //	           detector.go            the failure detector
 //

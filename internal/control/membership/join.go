@@ -88,6 +88,7 @@ func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPl
 			retry, err = j.enter(n)
 			if err == nil {
 				p.markJoined(j.seat(n))
+				n.startRestartGuard()
 				return n, nil
 			}
 			_ = n.Close() // err is more informative
@@ -502,7 +503,7 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	}
 
 	startsNewRun := func(p *presence) bool {
-		mayBeSurplus := p.self.ID == a.m.self.ID || p.ready || p.self.isSpare() || slices.Contains(r.Lost, p.self.LaunchRank)
+		mayBeSurplus := p.self.ID == a.m.self.ID || p.hasWaited() || p.self.isSpare() || slices.Contains(r.Lost, p.self.LaunchRank)
 		return !mayBeSurplus
 	}
 	if slices.ContainsFunc(v.candidates(), startsNewRun) {
@@ -518,7 +519,7 @@ func (a *applicant) isSurplus(r *Record, sawGroup bool) bool {
 	switch {
 	case self.isWorker():
 		// A fresh worker waits until its join timeout, because further workers may make it a contender.
-		return a.m.request.ready
+		return a.m.request.hasWaited()
 	case slices.Contains(r.Closed, self.LaunchRank):
 		// The previous process with this launch rank finished the run, so nobody would have started a replacement.
 		return false

@@ -283,6 +283,7 @@ func (m *machine) setLease(id rendezvous.LeaseID) {
 // setReady tells a running group whether it may admit this participant.
 func (m *machine) setReady(ready bool) {
 	if m.request.isJoinRequest() && m.request.ready != ready {
+		m.request.wasReady = m.request.hasWaited()
 		m.request.ready = ready
 		m.request.version++
 	}

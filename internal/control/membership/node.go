@@ -78,6 +78,7 @@ type Node struct {
 	m            machine
 	peers        peerView       // of m.current
 	history      func() History // of m.current, or nil; see Generation.ReportHistory
+	restartGuard *restartGuard  // nil unless Join has returned this node to a worker
 	changed      chan struct{}  // closed and replaced whenever the result of a wait may have changed
 	failure      error          // permanent, and only of this node
 	refusal      error          // why Next is not going to return a first generation
@@ -109,6 +110,9 @@ func (p *process) open(ctx context.Context, c *Config) (*Node, error) {
 	self.WorldSize = c.Launch.WorldSize - c.Spares
 	self.Standby = c.Spares > 0
 	self.HostsStore = s.store.IsServer
+	if self.isWorker() {
+		self.Origin = originOf(self.Process, c)
+	}
 
 	f := newFamily(ctx, s, c, self)
 
@@ -347,7 +351,9 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	timeout := n.ttl
 	paused := n.waitsForLiveProcess()
 	var cleansUpLater bool
+	var guard *restartGuard
 	n.update(func() {
+		guard = n.restartGuard
 		cleansUpLater = n.hasOpenRoot()
 		orderly := n.m.isWorking() && !n.lineage.isChild() && ctx.Value(unfinishedKey{}) == nil
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
@@ -360,6 +366,8 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	})
 	ctx, cancel := n.sys.withLimit(ctx, timeout, context.DeadlineExceeded, paused)
 	defer cancel()
+
+	guard.stop(ctx)
 
 	// A store that is known to be unreachable ends the wait at once.
 	err := n.awaitStop(ctx, cleansUpLater)

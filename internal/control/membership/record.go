@@ -12,12 +12,15 @@ type Member struct {
 	// Slot is the rank that the member requested or, for a spare, that of the member it has replaced. It
 	// is unique in a record and orders its members. In the join request of a worker, Slot and LaunchRank are
 	// launcher.AutoRank.
-	Slot         int
-	WorldSize    int // the size that the member requested, without spares
-	LaunchRank   int // the rank that it requested in the root lineage
-	Host         string
-	PID          int
-	Process      uint64 // random, and the same for all members in one process
+	Slot       int
+	WorldSize  int // the size that the member requested, without spares
+	LaunchRank int // the rank that it requested in the root lineage
+	Host       string
+	PID        int
+	Process    uint64 // random, and the same for all members in one process
+	// Origin says who a worker is. Unlike ID, it stays the same if the worker calls Join again, but a restarted worker has
+	// another. It is 0 for a member that has asked for a rank. See originOf.
+	Origin       uint64
 	PIDNamespace string // see hostinfo.PIDNamespace
 	Beacon       string // the address of its Beacon, or ""
 	HostsStore   bool   // the process has started the embedded store
@@ -42,6 +45,7 @@ func (m *Member) canObserve(other *Member) bool {
 // Label returns the host name and PID, for messages.
 func (m *Member) Label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
+// code omits Origin, which a Record and a presence code among their last fields; see codec.atEnd.
 func (m *Member) code(c *codec) {
 	c.string(&m.ID, &m.Host, &m.PIDNamespace, &m.Beacon)
 	c.int(&m.Slot, &m.WorldSize, &m.LaunchRank, &m.PID)
@@ -84,6 +88,8 @@ type Record struct {
 	Reasons []Reason
 	// Lost holds the launch ranks of this run that have failed and have not returned.
 	Lost []int
+	// Losses counts the members of this run that have failed, even if they have been replaced.
+	Losses int
 	// StoreEnding reports that the member that started the embedded store has been evicted. It stays set after
 	// that member has handed the store over, because a handover does not change the record.
 	StoreEnding bool
@@ -95,6 +101,10 @@ type Record struct {
 	// Closed then holds the launch ranks that ended it.
 	Finished bool
 	Closed   []int
+	// If workers have finished the run, Finishers holds their origins, and Stragglers is the number of workers that may
+	// still arrive for it, not counting the spares.
+	Finishers  []uint64
+	Stragglers int
 }
 
 // Rank returns the rank of the member with the given ID, or -1.
@@ -174,6 +184,11 @@ func (r *Record) code(c *codec) {
 		return
 	}
 	codeOptional(c, &r.Mismatch, (*Mismatch).code)
+	c.int(&r.Losses, &r.Stragglers)
+	c.uints(&r.Finishers)
+	for i := range r.Members {
+		c.uint(&r.Members[i].Origin)
+	}
 }
 
 // findSlot returns the index of slot in members, which are ordered by slot, or the index at which it
@@ -272,6 +287,9 @@ type presence struct {
 	self  Member
 	terms Terms
 	ready bool // a running group may admit the participant; see applicant.getReady
+	// wasReady shows that the participant has waited for an earlier run. ready alone does not, because it ends when the
+	// members exit one after the other.
+	wasReady bool
 
 	// For the detection of failures.
 	sawAbort bool  // proves that the member was alive after the abort
@@ -300,6 +318,9 @@ type presence struct {
 // isJoinRequest reports whether p was written before its participant had entered any generation.
 func (p *presence) isJoinRequest() bool { return p.record == 0 }
 
+// hasWaited reports whether a running group could have admitted the participant at some time.
+func (p *presence) hasWaited() bool { return p.ready || p.wasReady }
+
 func (p *presence) code(c *codec) {
 	c.int(&p.version)
 	c.uint(&p.record)
@@ -307,6 +328,10 @@ func (p *presence) code(c *codec) {
 		p.self.code(c)
 		p.terms.code(c)
 		c.bool(&p.ready)
+		if !c.atEnd() {
+			c.uint(&p.self.Origin)
+			c.bool(&p.wasReady)
+		}
 		return
 	}
 

@@ -44,15 +44,16 @@ const (
 
 // history holds what the invariants refer to.
 type history struct {
-	groups    map[uint64]*simGroup  // by ID
-	current   map[lineage]*simGroup // the record in the store, or an empty one
-	fence     uint64                // the highest of the root lineage
-	evicted   map[string]bool       // member IDs, from the root lineage
-	working   []*simGroup           // the generations of the root lineage that a process has received
-	tooFew    int                   // the calls of Change that have returned ErrTooFewRanks
-	finished  bool                  // a run has been marked as finished
-	violation string                // the first one
-	trace     []string
+	groups     map[uint64]*simGroup  // by ID
+	current    map[lineage]*simGroup // the record in the store, or an empty one
+	fence      uint64                // the highest of the root lineage
+	evicted    map[string]bool       // member IDs, from the root lineage
+	working    []*simGroup           // the generations of the root lineage that a process has received
+	mismatched *simGroup             // the generation of the root lineage that has a mismatch, or nil
+	tooFew     int                   // the calls of Change that have returned ErrTooFewRanks
+	finished   bool                  // a run has been marked as finished
+	violation  string                // the first one
+	trace      []string
 }
 
 func newHistory() history {
@@ -89,7 +90,10 @@ func (s *simulation) observe(op rendezvous.Op) {
 	case key == recordKey:
 		var r Record
 		s.check(op.Kind == rendezvous.OpDelete || decode(op.Value, &r) == nil, "malformed record")
-		s.observeRecord(l, &r)
+		isRestored := s.store.emptySince > 0 && s.store.keys[op.Key].Revision == absent && g != nil && g.ID == r.ID
+		if !isRestored {
+			s.observeRecord(l, &r)
+		}
 	case key == abortKey:
 		s.check(g != nil && g.abort == nil, "an abort was overwritten, or has no generation")
 		if g != nil {
@@ -134,7 +138,7 @@ func (s *simulation) observeRecord(l lineage, r *Record) {
 			s.check(!slices.Contains(old.failed, rank), "%v has stayed although Agree went on without it", p)
 			continue
 		}
-		isFinishing := (s.finishing || s.givingUp) && (len(r.Members) == 0 || r.First)
+		isFinishing := (s.finishing || s.givingUp || old.Mismatch != nil) && (len(r.Members) == 0 || r.First)
 		s.check(isFinishing || s.mayLose(p, old), "generation %d of %s has evicted the healthy %v", r.Generation, l, p)
 		wasEvicted := len(r.Members) > 0 && !r.First && !p.leaving && !p.left && p.joined
 		s.check(!wasEvicted || l != simRoot || slices.Contains(r.Evicted, m.ID), "the record does not say that %v was evicted", p)
@@ -172,6 +176,14 @@ func (s *simulation) checkSuccession(old, next *simGroup) {
 	}
 	if next.ID == 0 || next.Finished {
 		return
+	}
+
+	hasDiverged := func(p *simProcess) bool { return p.diverged }
+	s.check(next.Mismatch == nil || slices.ContainsFunc(old.members, hasDiverged), "equal histories count as a mismatch")
+	s.check(old.Mismatch == nil || next.First, "a generation with a mismatch has a successor")
+
+	if next.Mismatch != nil && next.lineage == simRoot {
+		s.mismatched = next
 	}
 
 	inSequence := next.First || next.Generation == old.Generation+1
@@ -243,7 +255,7 @@ func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 		return true
 	}
 	if g.lineage.isChild() {
-		leavesRoot := s.finishing || s.givingUp || s.evicted[g.Members[rank].ID]
+		leavesRoot := s.finishing || s.givingUp || s.hasMismatch(p) || s.evicted[g.Members[rank].ID]
 		isInBetween := s.nested && !g.isNested()
 		if leavesRoot || isInBetween || slices.Contains(p.abandoned, g.ID) {
 			return true
@@ -257,6 +269,11 @@ func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 		}
 	}
 	return false
+}
+
+// hasMismatch reports whether p is a member of a generation of the root lineage that has a mismatch, or was at its end.
+func (s *simulation) hasMismatch(p *simProcess) bool {
+	return s.mismatched != nil && slices.Contains(s.mismatched.members, p)
 }
 
 // received checks a generation that Join or Change has returned to p.
@@ -287,6 +304,7 @@ func (s *simulation) exited(p *simProcess) {
 		s.check(s.finished || (s.embedded && s.finishing), "%v takes a running job for finished", p)
 	case p.result == nil || p.suspect || s.overlapping || s.store.lost:
 	case errors.Is(p.result, ErrTooFewRanks) && !p.joined: // it has waited with the members
+	case s.hasMismatch(p): // runMismatch checks the results
 	case errors.Is(p.result, ErrEvicted): // observeRecord has checked the reason
 	case !p.joined && (len(s.wasBroken) > 0 || s.givingUp || errors.Is(p.result, rendezvous.ErrDenied)):
 	default:
@@ -423,6 +441,7 @@ func (s *simulation) checkLeftovers(mayKeepRecord bool) {
 	for _, kv := range s.store.list("") {
 		l, key, _ := splitKey(kv.Key)
 		isMarker := l == simRoot && key == recordKey && s.latest().Finished
-		s.check(isMarker && (mayKeepRecord || len(s.latest().Lost) > 0), "key %s remains after all processes have left", kv.Key)
+		expectsWorker := s.auto && s.latest().Stragglers > 0
+		s.check(isMarker && (mayKeepRecord || len(s.latest().Lost) > 0 || expectsWorker), "key %s remains after all processes have left", kv.Key)
 	}
 }

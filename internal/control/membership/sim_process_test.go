@@ -49,12 +49,14 @@ type simProcess struct {
 	rank   int // at launch; only the launcher knows that of a worker
 
 	// Faults.
-	settings string
-	hang     hang
-	stuck    bool // runs, but makes no calls
-	leaving  bool
-	suspect  bool // has had a fault for which it may be evicted
-	unwanted bool // is not restarted
+	settings    string
+	hang        hang
+	diverged    bool          // its first collective in each generation differs from that of the others
+	redialDelay time.Duration // before it finds a restarted store
+	stuck       bool          // runs, but makes no calls
+	leaving     bool
+	suspect     bool // has had a fault for which it may be evicted
+	unwanted    bool // is not restarted
 
 	prepared  bool
 	rejoined  bool
@@ -122,7 +124,7 @@ func (p *simProcess) closeEarlier() {
 // joinsAgain reports whether a process that has been a member calls Join once more, instead of exiting.
 func (p *simProcess) joinsAgain() bool {
 	s := p.sim
-	if !p.joined || p.unwanted || s.embedded || s.givingUp {
+	if !p.joined || p.unwanted || s.embedded || s.givingUp || s.joinsOnce {
 		return false
 	}
 	if s.finishing && !s.twoPhases {
@@ -220,10 +222,24 @@ func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) erro
 				return err
 			}
 		}
+		vote.History = p.historyIn(gen)
 		if err := p.change(ctx, n, *vote); err != nil {
 			return err
 		}
 	}
+}
+
+// historyIn returns the collectives of p in gen, of which it has begun up to two more than its peers. The history
+// describes only the latest three.
+func (p *simProcess) historyIn(gen *Generation) History {
+	const described = 3
+	begun := 1 + gen.ID%8 + uint64(p.rand.IntN(described))
+	h := History{LaunchRank: gen.Members[gen.Self].LaunchRank, Begun: begun, Latest: begun}
+	for seq := begun; seq > 0 && len(h.Calls) < described; seq-- {
+		h.Calls = append(h.Calls, fmt.Sprint(seq, p.diverged && seq == 1))
+		h.Digests = append(h.Digests, gen.ID+seq+uint64(oneIf(p.diverged)))
+	}
+	return h
 }
 
 // train returns when gen needs a successor, or nil when the process leaves it.
@@ -261,6 +277,9 @@ func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 		case s.givingUp && state.Abort != nil:
 			return nil
 		case p.leaving:
+			if p.diverged {
+				_, _ = gen.Post(ctx, FirstToClose, Notice{}, new(p.historyIn(gen)).Text()) // runMismatch checks the effect
+			}
 			if p.chance(2) {
 				gen.AnnounceClosing(0)
 				sleep(ctx, p, p.upTo(2*simStep))
@@ -366,7 +385,12 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 			timeout = p.upTo(simTimeout >> p.rand.IntN(8))
 		}
 		timedOut, err := p.changeOnce(ctx, n, vote, timeout)
-		if err == nil || ctx.Err() != nil || errors.Is(err, ErrEvicted) || s.store.lost {
+		if mismatch, ok := errors.AsType[*Mismatch](err); ok {
+			_, err = p.changeOnce(ctx, n, vote, timeout)
+			s.check(errors.Is(err, mismatch), "the second Change of %v has got past a mismatch: %v", p, err)
+			return mismatch
+		}
+		if err == nil || ctx.Err() != nil || errors.Is(err, ErrEvicted) || p.client.store.lost {
 			return err
 		}
 
@@ -425,6 +449,7 @@ func (p *simProcess) Prepare(ctx context.Context, _ *rdzv.Handle) error {
 // Connect implements DataPlane.
 func (p *simProcess) Connect(ctx context.Context, gen *Generation) error {
 	s := p.sim
+	s.check(gen.Mismatch == nil, "generation %d connects after a mismatch", gen.Generation)
 	s.check(len(gen.Members) >= gen.MinSize, "generation %d connects below the minimum size", gen.Generation)
 	if !gen.IsSubgroup() {
 		p.latest = gen

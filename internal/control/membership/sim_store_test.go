@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -28,6 +29,7 @@ type simStore struct {
 	flaky bool // fails some calls of every kind
 	lost  bool // has ended with its rank
 
+	emptySince time.Duration // when it has replaced another store; 0 for the first
 	grantDelay time.Duration
 	successor  *simProcess // serves an embedded store in place of launch rank 0
 }
@@ -145,6 +147,16 @@ func (s *simStore) shutDown() {
 	s.wakeWatches()
 }
 
+// restartEmpty replaces the store with one that has no state.
+func (s *simulation) restartEmpty() {
+	s.store.shutDown()
+	for _, l := range s.store.leases {
+		l.drop()
+	}
+	s.store = &simStore{simulation: s, keys: map[string]rendezvous.KeyValue{}, emptySince: s.elapsed}
+	s.after(leaseTick, s.store.expireLeases)
+}
+
 // wakeWatches makes every watch deliver an update, even if no key has changed.
 func (s *simStore) wakeWatches() {
 	for _, w := range s.watches {
@@ -219,6 +231,19 @@ func (c *simClient) Moved() bool                   { return c.store.successor !=
 // MovedTo returns false for a store that has ended, because a simulated store always ends in good order.
 func (c *simClient) MovedTo(rank int) bool {
 	return c.Moved() && c.store.successor.rank == rank && !c.store.lost
+}
+
+func (c *simClient) EmptySince() time.Time {
+	if c.store.emptySince == 0 {
+		return time.Time{}
+	}
+	return c.process.epoch.Add(c.store.emptySince)
+}
+
+func (c *simClient) DialSuccessor(ctx context.Context) (rdzv.Store, error) {
+	p := c.process
+	sleep(ctx, p, p.redialDelay+p.upTo(simStartDelay/2))
+	return &simClient{store: p.sim.store, process: p}, ctxerr.Of(ctx)
 }
 
 func (c *simClient) Serves() bool {
@@ -306,7 +331,11 @@ func (c *simClient) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...ren
 			c.process.suspect = true // as in Grant
 		}
 		if s.chance(10) { // the first attempt was delayed instead
-			s.after(s.upTo(simTimeout>>s.rand.IntN(10)), func() { _, _ = s.txn(conds, ops) })
+			s.after(s.upTo(simTimeout>>s.rand.IntN(10)), func() {
+				if s == s.simulation.store {
+					_, _ = s.txn(conds, ops)
+				}
+			})
 		}
 	})
 	if callErr != nil {

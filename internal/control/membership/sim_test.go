@@ -258,6 +258,7 @@ type simulation struct {
 	finishing             bool
 	twoPhases             bool // the processes join again after lastOfPhase
 	lastOfPhase           *simGroup
+	joinsOnce             bool // no process calls Join again
 	givingUp              bool // the processes exit after an error
 
 	// The faults of this round.
@@ -299,6 +300,9 @@ func simulate(seed int, b bug) *simulation {
 	if !s.embedded && s.chance(4) {
 		s.auto = true
 		s.startSize = s.minSize
+		if s.minSize == 0 && s.chance(2) { // one straggler would be enough for a run
+			s.startSize = 1
+		}
 		s.logf("the processes have no ranks")
 	}
 
@@ -321,6 +325,10 @@ func simulate(seed int, b bug) *simulation {
 	}
 	switch {
 	case s.violation != "" || !s.store.isFindable():
+	case !s.embedded && s.chance(12):
+		s.runMismatch()
+	case s.auto && !s.hasRelayedFailure() && s.chance(4):
+		s.runStoreRestart()
 	case s.embedded && s.chance(3):
 		s.freezeStoreHost()
 	case s.embedded && s.chance(2):
@@ -808,6 +816,80 @@ func (s *simulation) runSecondPhase() {
 	s.recover()
 }
 
+// runMismatch lets one member make another collective than the others, and then makes the group change. That member
+// either survives or is the first to close the group. All survivors must get the mismatch.
+func (s *simulation) runMismatch() {
+	s.logf("fault: a mismatch")
+	s.restarting = false
+	members := s.latest().members
+	odd, leaver := s.randomMember(), s.randomMember()
+	odd.diverged = true
+	leaver.suspect = true
+	switch {
+	case odd == leaver:
+		s.injectLeave(leaver)
+	case len(members) > 2:
+		s.kill(leaver)
+	default:
+		return // a single survivor has nobody to compare itself with
+	}
+
+	s.joinsOnce = true
+	hasEnded := func(p *simProcess) bool { return p.dead }
+	s.runUntil(withinLease+4*simTimeout, func() bool { return countFunc(members, hasEnded) == len(members) })
+	for _, p := range members {
+		_, isMismatch := errors.AsType[*Mismatch](p.result)
+		s.check(isMismatch || p == leaver, "%v got %v after a mismatch", p, p.result)
+	}
+}
+
+// hasRelayedFailure reports whether a member has received a failure from a peer. Unlike a real application, the model
+// ignores that and keeps working, but the member's node takes the group for failed.
+func (s *simulation) hasRelayedFailure() bool {
+	return slices.ContainsFunc(s.latest().members, func(p *simProcess) bool { return p.using != nil && p.using.State().Relayed != nil })
+}
+
+// runStoreRestart replaces the store of a job of workers with an empty one, in which enough new workers arrive for a run.
+func (s *simulation) runStoreRestart() {
+	s.logf("fault: the store restarts without its state")
+	s.restarting = false
+	s.joinsOnce = true
+	running := s.latest()
+	for _, p := range s.waitingSpares() {
+		s.kill(p)
+	}
+
+	isLate := s.chance(4)
+	for _, p := range running.members {
+		if isLate {
+			p.redialDelay = 2 * simTimeout
+			p.suspect = true
+		}
+	}
+	s.restartEmpty()
+	var newcomers []*simProcess
+	for rank := range s.size {
+		newcomers = append(newcomers, s.start(rank, s.hosts[rank]))
+	}
+
+	if isLate { // the members cannot keep the second run from starting, so they must end
+		s.runFor(8 * simTimeout)
+		s.check(s.latest() != running && s.isWorking(), "the second run is not working")
+		for _, p := range running.members {
+			s.check(errors.Is(p.result, ErrEvicted), "%v got %v after a second run had started", p, p.result)
+		}
+		return
+	}
+
+	s.runFor(2 * simJoinTimeout)
+	s.check(s.latest() == running && s.isWorking(), "a second run has started beside the first")
+	s.finishing = true
+	s.runUntil(simStep+slack+2*simTimeout, func() bool { return len(s.live()) == 0 })
+	for _, p := range newcomers {
+		s.check(errors.Is(p.result, ErrFinished), "%v got %v after the end of the first run", p, p.result)
+	}
+}
+
 // freezeStoreHost checks that the members give up an embedded store that has become silent.
 func (s *simulation) freezeStoreHost() {
 	s.logf("fault: the embedded store freezes")
@@ -866,8 +948,7 @@ func (s *simulation) finishJob() {
 	waiting := s.waitingSpares()
 	s.finishing = true
 	s.check(s.runUntil(simStep+slack+simTimeout/2, func() bool { return len(s.live()) == 0 }), "processes remain after the end: %v", s.live())
-	mayStartNewRun := s.auto && s.size == 2 // as many workers would arrive as have finished; see contenders
-	if losesRank && !s.embedded && !mayStartNewRun {
+	if losesRank && !s.embedded {
 		waiting = append(waiting, s.start(victim.rank, victim.host))
 		limit := simTimeout
 		if s.auto { // the worker may be the first of a new run

@@ -35,10 +35,13 @@ import (
 // the client. A failed connection alone proves nothing about the store, because a proxy may have reset it.
 // Calls therefore wait while the client reconnects and then repeat their requests (retry).
 type client struct {
-	addr       string          // for error messages
-	localAddr  net.Addr        // of the first connection
-	remoteAddr net.Addr        // of the first connection
-	server     hello           // the server that the client first connected to
+	addr       string    // for error messages
+	localAddr  net.Addr  // of the first connection
+	remoteAddr net.Addr  // of the first connection
+	server     hello     // the server that the client first connected to
+	emptySince time.Time // see EmptySince
+	dialed     string    // the address that was passed to Dial
+	config     ClientConfig
 	secured    bool            // see Authenticated
 	ctx        context.Context // its cause is ErrClosed or ErrLost
 	stop       context.CancelCauseFunc
@@ -73,12 +76,17 @@ func newClient(dialer storeDialer, a attempt) *client {
 		localAddr:   a.conn.LocalAddr(),
 		remoteAddr:  a.conn.RemoteAddr(),
 		server:      a.server,
+		dialed:      dialer.name,
+		config:      dialer.ClientConfig,
 		secured:     launcher.Launch{Token: a.endpoint.token, TLS: dialer.TLS}.HasCredentials(),
 		connected:   make(chan struct{}),
 		leases:      make(map[LeaseID]context.CancelFunc),
 		shortestTTL: idleTTL,
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
+	if age := a.server.EmptyFor; age > 0 {
+		c.emptySince = time.Now().Add(-time.Duration(age) * time.Millisecond)
+	}
 
 	first := c.attach(a)
 
@@ -294,6 +302,23 @@ func (c *client) lose(err error) {
 		err = fmt.Errorf("%w; for jobs to survive a restart, always run ringo store with the same --state-dir", err)
 	}
 	c.stop(err)
+}
+
+// EmptySince returns when the server started without any state, by this host's clock. It returns the zero time if the
+// server has restored a state.
+func (c *client) EmptySince() time.Time { return c.emptySince }
+
+// DialSuccessor returns a new client of the server that has replaced c's at its address. Like [Dial], it retries until ctx
+// is done. It fails if c's own server answers, as after that has dropped c.
+func (c *client) DialSuccessor(ctx context.Context) (Store, error) {
+	store, err := Dial(ctx, c.dialed, c.config)
+	if err != nil {
+		return nil, err
+	}
+	if store.(*client).server.Server == c.server.Server {
+		return nil, errors.Join(fmt.Errorf("rendezvous: the store at %s has not been replaced", c.dialed), store.Close())
+	}
+	return store, nil
 }
 
 // Connected reports whether the client has a connection to the server, or is making its first attempt to follow

@@ -38,6 +38,9 @@ type hello struct {
 	Loopback bool   `json:"loopback,omitempty"` // it listens on loopback only
 	Shared   bool   `json:"shared,omitempty"`   // it admits any job
 	Durable  bool   `json:"durable,omitempty"`  // it can restart with its state and its ID
+	// EmptyFor is the time in milliseconds, rounded up, since the server has started without a state. It is 0 if the
+	// server has restored one.
+	EmptyFor int64 `json:"empty_for,omitempty"`
 
 	// Set by the receiver, in locate:
 	local  bool // PID refers to a process on this host

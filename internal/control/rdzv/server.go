@@ -68,6 +68,7 @@ func (c ServerConfig) withDefaults() ServerConfig {
 type Server struct {
 	config     ServerConfig
 	hello      hello
+	emptySince time.Time // when the server has started; zero if it has restored a state
 	listener   net.Listener
 	table      *table
 	limiter    *connlimit.Limiter
@@ -135,6 +136,9 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 		s.hello.Server = state.server
 		s.hello.Durable = state.storage != nil
 		s.table.restore(state)
+	}
+	if config.State == nil || config.State.isNew {
+		s.emptySince = time.Now()
 	}
 	if s.hello.Durable {
 		s.wg.Go(func() { s.table.saveLoop(config.State.storage, config.Log) })

@@ -96,8 +96,13 @@ func newSession(server *Server, conn net.Conn, socket *pulseConn, client hello) 
 		s.namespace = string(sum[:namespaceSize])
 	}
 
+	greeting := server.hello
+	if !server.emptySince.IsZero() {
+		greeting.EmptyFor = time.Since(server.emptySince).Milliseconds() + 1
+	}
+
 	// Queued now so that it is the first frame, but written only if the session runs.
-	s.send(frame{op: opHello, value: server.hello.encode(conn)})
+	s.send(frame{op: opHello, value: greeting.encode(conn)})
 	return s
 }
 

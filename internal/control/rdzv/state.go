@@ -35,6 +35,7 @@ const (
 // by a single server.
 type State struct {
 	storage  Storage // nil if the state was handed over
+	isNew    bool    // storage was empty
 	server   string
 	revision int64
 	entries  []*entry // sorted by key
@@ -53,7 +54,8 @@ func LoadState(storage Storage) (*State, error) {
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: load the store's state: %w", err)
 	}
-	if len(records) == 0 {
+	isNew := len(records) == 0
+	if isNew {
 		records = map[string][]byte{
 			formatRecord:   []byte(stateFormat),
 			serverRecord:   []byte(nonce()),
@@ -64,7 +66,7 @@ func LoadState(storage Storage) (*State, error) {
 		}
 	}
 
-	s := &State{storage: storage, leases: make(map[LeaseID]savedLease)}
+	s := &State{storage: storage, isNew: isNew, leases: make(map[LeaseID]savedLease)}
 	if err := s.decode(records); err != nil {
 		return nil, fmt.Errorf("rendezvous: load the store's state: %w; "+
 			"use the release that wrote it, or delete it and restart the jobs", err)

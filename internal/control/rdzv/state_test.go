@@ -214,3 +214,35 @@ func TestMalformedState(t *testing.T) {
 		assert.ErrorContains(t, err, want)
 	}
 }
+
+func TestEmptySince(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		start := time.Now()
+		time.Sleep(time.Minute)
+		assert.WithinDuration(t, start, n.dial().EmptySince(), time.Millisecond, "without a state")
+
+		storage := newFakeStorage()
+		n.restart(storage, 0)
+		assert.WithinDuration(t, time.Now(), n.dial().EmptySince(), time.Millisecond, "with a new state")
+
+		n.restart(storage, 0)
+		assert.Zero(t, n.dial().EmptySince(), "with a restored state")
+	})
+}
+
+func TestDialSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		c := n.dial()
+		_, err := c.DialSuccessor(t.Context())
+		require.ErrorContains(t, err, "has not been replaced")
+
+		n.restart(newFakeStorage(), time.Second)
+		successor, err := c.DialSuccessor(t.Context())
+		require.NoError(t, err)
+		defer successor.Close()
+		_, err = successor.Get(t.Context(), "key")
+		assert.NoError(t, err)
+	})
+}
