@@ -227,7 +227,7 @@ func (r *reviewer) numberWorkers(t *tally) []Member {
 	if !mismatch && !complete && !r.hasWaitedForMore(r.family.auto.suffices(workers)) {
 		return nil
 	}
-	if r.isStoreTooYoung(t) {
+	if !r.alarm.passed(r.family.earliestStart(t.view)) {
 		return nil
 	}
 

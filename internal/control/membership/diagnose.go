@@ -244,6 +244,8 @@ func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 	t := m.all.tally()
 	size, missing := t.awaited(m.self.WorldSize, hasVoted)
 	switch {
+	case m.self.isWorker() && r.n.sys.now().Before(r.n.family.earliestStart(t.view)):
+		add(slog.LevelInfo, "the rendezvous store has just started; waiting in case the job is already running", "for", waited)
 	case t.abandoned() && m.self.isWorker():
 		add(slog.LevelInfo, "waiting for workers: "+t.describeArrivals(&m.self, r.n.family.auto.StartSize), "for", waited)
 	case len(missing) == 0:

@@ -5,7 +5,7 @@ package membership
 // a second time. Each member therefore shows itself in the new store:
 //
 //	0.0 s  The store restarts. A and B keep working without it.
-//	0.1 s  The worker C asks to join. It starts no run until the store is one start delay old; see isStoreTooYoung.
+//	0.1 s  The worker C asks to join. It starts no run until the store is one start delay old; see earliestStart.
 //	0.3 s  A finds the new store. It writes its last record and its presence, and claims the coordinator's role.
 //	0.4 s  B finds that record, and adds its presence.
 //
@@ -33,14 +33,14 @@ type restartableStore interface {
 	DialSuccessor(ctx context.Context) (rdzv.Store, error)
 }
 
-// isStoreTooYoung reports whether the store may have replaced another so recently that the members of a running job have
-// yet to show themselves.
-func (r *reviewer) isStoreTooYoung(t *tally) bool {
-	store, ok := r.family.session.store.Store.(restartableStore)
-	if !ok || t.record.exists() || store.EmptySince().IsZero() {
-		return false
+// earliestStart returns when a run of workers may start in v, or the zero time if it need not wait. A store that has
+// started empty may have replaced another, and the members of a running job need time to show themselves.
+func (f *family) earliestStart(v *view) time.Time {
+	store, ok := f.session.store.Store.(restartableStore)
+	if !ok || v.record.exists() || store.EmptySince().IsZero() {
+		return time.Time{}
 	}
-	return !r.alarm.passed(store.EmptySince().Add(r.family.auto.StartDelay))
+	return store.EmptySince().Add(f.auto.StartDelay)
 }
 
 // A restartGuard shows a member that has lost its store in each store that takes the place of that one.
