@@ -206,6 +206,12 @@ func (l *Log) SetWaitingFor(rank int) {
 // CollectivePeer returns the latest rank of SetWaitingFor, or -1.
 func (l *Log) CollectivePeer() int { return int(atomic.LoadUint64(&l.collectives.peer)) - 1 }
 
+// BlockedFor returns how long the running collective has been waiting for CollectivePeer without being woken, or 0.
+func (l *Log) BlockedFor() time.Duration {
+	stall := l.collectives.wait.stall(observe.Now())
+	return stall.End.Sub(stall.Start)
+}
+
 func (c *collectives) beginStall(rank int, now observe.Time) {
 	if c.start == 0 {
 		c.beginTiming(now)

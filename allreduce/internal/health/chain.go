@@ -72,7 +72,8 @@ import (
 //  3. The only processes that could be stuck have not answered. The first of them is named.
 //  4. Several processes could be stuck. Nobody is named, and the error lists them.
 //  5. One process could be stuck, such as a quiet one with only doubtful calls. It is named.
-//  6. A rank is still computing in an earlier collective, or waits for Request.WaitEvent. It is named.
+//  6. A rank is still computing in an earlier collective, is stuck in this one, or waits for Request.WaitEvent. It is
+//     named.
 //  7. A needed rank has closed the group, the store does not respond, the waits form a cycle, or all ranks are
 //     inside the matching calls. Nobody is named, and the error says which of these is the case.
 
@@ -289,7 +290,7 @@ func (s *search) examine(l *link, group *answers, rank int) {
 
 	switch c.Kind {
 	case collectiveCall:
-		if l.status.isSlowWithin(c.Seq, rank) {
+		if l.status.isSlowWithin(c.Seq, rank) || group.isStuckWithin(c.Seq, rank, s.waited) {
 			s.slow = append(s.slow, l)
 		}
 		if l.status.hasNotEntered(c.Seq) {
@@ -323,6 +324,20 @@ func (s *status) isSlowWithin(seq uint64, rank int) bool {
 		return false
 	}
 	return s.Waiting == rank || (s.Running < seq && s.Waiting < 0)
+}
+
+// isStuckWithin reports whether rank is in collective seq and waits for nobody, although another rank has had nothing from
+// it for half of the delay. That happens in a page fault on a mapped file, for example.
+func (a *answers) isStuckWithin(seq uint64, rank int, waited time.Duration) bool {
+	if s := a.statuses[rank]; s.Running != seq || s.Waiting >= 0 {
+		return false
+	}
+	for _, other := range a.statuses {
+		if other.Waiting == rank && other.Blocked > waited/2 {
+			return true
+		}
+	}
+	return false
 }
 
 // awaitsWork reports whether l.member is an idle worker: its latest call is a receive with a context from Idle,

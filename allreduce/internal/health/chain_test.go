@@ -70,6 +70,14 @@ func TestConclusion(t *testing.T) {
 		"gave up lately":     {[]*status{gaveUp(5 * time.Second)}, -1, "the ranks are waiting for each other"},
 		"gave up long ago":   {[]*status{gaveUp(6 * time.Second)}, 1, "not entered by rank 1"},
 
+		"stuck in a page fault": {
+			[]*status{{Running: 5, Begun: 5, Op: "barrier", Waiting: -1}, {Running: 5, Begun: 5, Waiting: 1, Blocked: 6 * time.Second}},
+			1, "still in barrier #5 on rank 1",
+		},
+		"transferring": {
+			[]*status{inBarrier(), {Running: 5, Begun: 5, Waiting: 1, Blocked: 5 * time.Second}}, -1, "all ranks have entered it",
+		},
+
 		"quiet for half of the delay": {[]*status{quietFor(5 * time.Second)}, 1, "not entered by rank 1"},
 		"quiet for slightly less":     {[]*status{quietFor(5*time.Second - 1)}, -1, "rank 1 was last in a call 5s ago"},
 		"active and quiet":            {[]*status{active, outside}, 2, "the last collective of rank 2 was #4"},

@@ -18,6 +18,8 @@ type status struct {
 	Begun   uint64 // number of collectives started
 	Op      string // name of the running collective
 	Waiting int    // the rank whose data that collective needs next, or -1
+	// Blocked is how long the collective has been waiting for that rank without any progress.
+	Blocked time.Duration `json:",omitempty"`
 
 	// These fields describe the process, in all groups that derive from its call of Join.
 	Calls []call
@@ -128,6 +130,7 @@ func (m *Monitor) status() status {
 		Running: m.Ops.Running(),
 		Begun:   m.Ops.Begun(),
 		Waiting: m.Ops.CollectivePeer(),
+		Blocked: m.Ops.BlockedFor(),
 		Calls:   m.cfg.Related.calls(),
 		Quiet:   m.quiet(),
 	}
