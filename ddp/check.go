@@ -84,28 +84,33 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 	return stateChecksum{valid: true, total: total, tensors: tensors}, nil
 }
 
-// compareStates compares the checksums of the latest exchange, if all ranks have sent one. A joining
-// rank has none yet. tensors are those of this rank's checksum.
+// compareStates compares the checksums of the latest exchange, if all ranks that have the state have sent one.
+// tensors are those of this rank's checksum.
 func (j *Job) compareStates(ctx context.Context, tensors []Tensor) error {
-	allChecked := j.allRanks(func(s status) bool { return s.checked })
-	if allChecked && j.anyRank(func(s status) bool { return s.checksum != j.own[0].checksum }) {
+	reference := j.statuses[j.senior()]
+	allChecked := reference.checked && j.allRanks(func(s status) bool { return s.checked || s.origin == late })
+	if allChecked && j.anyRank(func(s status) bool { return s.checked && s.checksum != reference.checksum }) {
 		return j.describeDivergence(ctx, tensors)
 	}
 	return nil
 }
 
 // describeDivergence returns an error that names a rank and a tensor that differ from the most common
-// state. All ranks must call it.
+// state. All ranks must call it. Joining ranks have no state, and only receive the error.
 func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 	votes := map[uint32]int{}
+	voters := 0
 	for _, s := range j.statuses {
-		votes[s.checksum]++
+		if s.checked {
+			votes[s.checksum]++
+			voters++
+		}
 	}
 
 	// The most senior rank wins a tie.
 	reference := j.senior()
 	for rank, s := range j.statuses {
-		if votes[s.checksum] > votes[j.statuses[reference].checksum] {
+		if s.checked && votes[s.checksum] > votes[j.statuses[reference].checksum] {
 			reference = rank
 		}
 	}
@@ -113,12 +118,16 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 
 	compared := slices.DeleteFunc(slices.Clone(tensors), func(t Tensor) bool { return !t.isReplicated() })
 	own := j.newManifest(compared)
-	for i, sum := range j.checksums {
-		own.Tensors[i].Checksum = sum
+	for i := range own.Tensors {
+		own.Tensors[i].Checksum = j.checksums[i]
 	}
 	common, err := j.broadcastManifest(ctx, own, reference)
 	if err != nil {
 		return err
+	}
+
+	if j.Joining() {
+		return j.shareDifferences(ctx, nil)
 	}
 
 	// Without a difference in the manifests, both have the same number of tensors.
@@ -126,7 +135,7 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 	for i := 0; difference == nil && i < len(own.Tensors); i++ {
 		if t := own.Tensors[i]; t.Checksum != common.Tensors[i].Checksum {
 			difference = fmt.Errorf("%w: tensor %q on rank %d (%s) differs from rank %d, whose state %d of %d ranks share; %s",
-				ErrDiverged, t.Name, j.launchRank, j.group.Members()[j.rank].Host, j.launchRankOf(reference), sharing, j.size, divergenceAdvice)
+				ErrDiverged, t.Name, j.launchRank, j.group.Members()[j.rank].Host, j.launchRankOf(reference), sharing, voters, divergenceAdvice)
 		}
 	}
 	return j.shareDifferences(ctx, difference)

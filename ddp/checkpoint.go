@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 )
@@ -14,12 +14,16 @@ import (
 type checkpoints struct {
 	dir checkpointDir // "" until Resume
 
-	// These describe the latest call of Checkpoint, until the following Next.
-	taken   bool
-	step    int
-	written []tensorInfo // with checksums; those of this rank's tensors that were written, or nil
+	latest *savedState // of the latest call of Checkpoint, until the job has verified it
+}
 
-	warned bool // of a state that has changed after Checkpoint
+// A savedState is what one rank remembers of a call of Checkpoint.
+type savedState struct {
+	// The file has this step. Its fencing number may be higher, and there may be several files, if ranks have failed
+	// during the call.
+	first checkpointID
+
+	tensors []tensorInfo // this rank's, with checksums
 }
 
 // Resume loads state and [Job.Step] from the latest checkpoint in dir, if there is one, and makes dir the
@@ -219,9 +223,9 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 // Checkpoint when the state is ready for the next step: after the step's update and after advancing any
 // counters in the state, after the last step, or after [ErrStopped].
 //
-// If the program changes the state between Checkpoint and the following Next, without taking a step, Next
-// writes the checkpoint again and logs a warning. Move the call of Checkpoint after that change, because a
-// failure between the two writes would lose it.
+// If the program changes the state between Checkpoint and the following Next, without taking a step or calling
+// Checkpoint again, Next returns [allreduce.ErrInvalid]; see [Job.VerifyCheckpoint]. Checkpoint itself returns
+// ErrInvalid on all ranks, and leaves no file, if state refers to arrays that have moved; see [Tensors].
 //
 // A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
 // checkpoint-FENCE-STEP.zip. The latest checkpoint is the one with the highest [Job.Fence], and then the
@@ -244,20 +248,29 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 		return nil
 	}
 
-	var err error
-	c.written = nil
-	if j.history.sharded {
-		err = j.saveWith(ctx, state, j.writeSharded)
-	} else {
-		err = j.Save(ctx, state, func() error { return j.writeCheckpoint(state, nil) })
+	write := func() error { return j.writeCheckpoint(state, nil) }
+	if j.isolated && !j.history.sharded { // no Next can follow
+		return j.saveAlone(write)
 	}
-	if err != nil {
-		return err
+	attempt := j.onSenior(write)
+	if j.history.sharded {
+		attempt = j.writeSharded
 	}
 
-	c.taken = true
-	c.step = j.step
-	return nil
+	saved := &savedState{first: checkpointID{fence: j.Fence(), step: j.step}}
+	if c.latest != nil && c.latest.first.step == j.step {
+		saved.first = c.latest.first
+	}
+	err := j.saveWith(ctx, state, func(ctx context.Context, state State) (writeErr, err error) {
+		if saved.tensors, err = describeContents(state); err != nil {
+			return nil, err
+		}
+		return attempt(ctx, state)
+	})
+	if err == nil {
+		c.latest = saved
+	}
+	return err
 }
 
 // writeCheckpoint runs on the writer. parts is nil unless the job has sharded tensors.
@@ -286,15 +299,16 @@ func (j *Job) writeCheckpoint(state State, parts *partStream) error {
 		return err
 	}
 
-	var written []tensorInfo
-	err = c.dir.create(id, func(f *os.File) (err error) {
-		written, err = writeArchive(f, j.step, tensors, parts)
-		return err
+	err = c.dir.create(id, func(f *os.File) error {
+		written, err := writeArchive(f, j.step, tensors, parts)
+		if err != nil || parts != nil { // writeParts has looked for stale tensors
+			return err
+		}
+		return j.rejectStale(state, written)
 	})
 	if err != nil {
 		return err
 	}
-	c.written = written
 
 	if err := c.dir.prune(id); err != nil {
 		j.Logger().Warn("cannot delete old checkpoints", "cause", err)
@@ -302,69 +316,84 @@ func (j *Job) writeCheckpoint(state State, parts *partStream) error {
 	return nil
 }
 
-// amendCheckpoint is called at the start of Next. If the program has called Checkpoint at this step and has
-// changed the state since, it writes the checkpoint again.
-// Such a change causes only a warning, whereas the GoMLX adapter rejects a changed counter. A Job counts the
-// steps itself, so its place in the training does not depend on any value of the program.
+// VerifyCheckpoint returns [allreduce.ErrInvalid] with the rank and the tensor if state has changed on any rank since
+// [Job.Checkpoint]. A job that resumed from that checkpoint would lack the change. All ranks then leave the job, and
+// add ".rejected" to the name of the checkpoint, so that a restart returns to the one before it and fails again.
 //
-// It runs a transaction, so all ranks must agree on whether a checkpoint was taken. They do: joining ranks are
-// admitted only later in Next, so all ranks that take part here have made the same calls of Checkpoint.
-func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
-	c := &j.checkpoints
-	isDue := c.taken && c.step == j.step
-	c.taken = false
-	if !isDue {
+// [Job.Next] calls VerifyCheckpoint if the job has taken no step since Checkpoint. It is exported for adapters whose
+// programs call Checkpoint after Next. All ranks must call it, before the update. It does nothing if the latest
+// checkpoint has already been verified.
+func (j *Job) VerifyCheckpoint(ctx context.Context, state State) error {
+	if err := j.usable(); err != nil {
+		return err
+	}
+	if state == nil {
+		return invalidf("VerifyCheckpoint: state is nil")
+	}
+
+	// All ranks agree on whether there is anything to verify, because they have made the same calls of Checkpoint since
+	// the latest Next, which is the only place where a rank joins.
+	saved := j.checkpoints.latest
+	dir := j.checkpoints.dir // regrouping forgets it
+	if saved == nil {
 		return nil
 	}
+	j.checkpoints.latest = nil
 
-	attempt := j.onSenior(func() error { return j.rewriteIfChanged(state) })
-	if j.history.sharded {
-		attempt = j.rewriteShardedIfChanged
+	current, err := describeContents(state)
+	if err != nil {
+		return j.fail(err)
+	}
+	failure := j.describeLateChange(saved, current)
+
+	// All ranks must learn of a change on any of them. They would otherwise take that rank's departure for a crash.
+	err = j.do(ctx, status{call: callVerify}, func(g *allreduce.Group) (err error) {
+		failure, err = shareFailure(ctx, g, failure)
+		return err
+	})
+	if failure == nil {
+		return err
 	}
 
-	writeErr, err := j.transactWrite(ctx, state, attempt)
-	if writeErr != nil {
-		return j.fail(writeErr)
+	// Every rank tries, because the launcher may restart the job as soon as one of them has ended.
+	last := checkpointID{fence: j.Fence(), step: saved.first.step}
+	if err := dir.reject(saved.first, last); err != nil {
+		failure = fmt.Errorf("%w; remove the checkpoint of step %d, which rank %d cannot rename: %w", failure, last.step, j.launchRank, err)
 	}
-	return err
+
+	// A change on only some of the ranks is better described as a divergence.
+	if err == nil && j.Started() {
+		_ = j.Check(ctx, state) // its error is in j.err, which fail keeps
+	}
+	return j.fail(failure)
 }
 
-func (j *Job) rewriteIfChanged(state State) error {
-	c := &j.checkpoints
-	if c.written == nil { // the rank that wrote the checkpoint is gone, and only it had the checksums
-		return j.writeCheckpoint(state, nil)
-	}
+// describeLateChange returns an error that names the first tensor in which current differs from saved, or nil.
+func (j *Job) describeLateChange(saved *savedState, current []tensorInfo) error {
+	for i := range max(len(saved.tensors), len(current)) {
+		inBoth := i < min(len(saved.tensors), len(current))
+		if inBoth && saved.tensors[i].equal(current[i]) {
+			continue
+		}
 
+		changed := saved.tensors
+		if i >= len(changed) {
+			changed = current
+		}
+		return fmt.Errorf("%w: tensor %q has changed on rank %d after the checkpoint of step %d, so a job that resumed from "+
+			"that checkpoint would lose the change; change the state together with the step's update, and then call Checkpoint",
+			allreduce.ErrInvalid, changed[i].Name, j.launchRank, saved.first.step)
+	}
+	return nil
+}
+
+// describeContents returns the descriptions of the tensors of state with their checksums.
+func describeContents(state State) ([]tensorInfo, error) {
 	tensors, err := state.Tensors()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	current, err := describeContents(tensors)
-	if err != nil {
-		return err
-	}
-	if reflect.DeepEqual(current, c.written) {
-		return nil
-	}
-
-	j.warnOfLateChange()
-	return j.writeCheckpoint(state, nil)
-}
-
-// warnOfLateChange logs, once, that the program has changed the state after Checkpoint.
-func (j *Job) warnOfLateChange() {
-	if !j.checkpoints.warned {
-		j.checkpoints.warned = true
-		j.Logger().Warn("the state has changed between Checkpoint and Next, so the checkpoint is written again; "+
-			"call Checkpoint after the step's last change", "step", j.step)
-	}
-}
-
-// describeContents returns the descriptions of the tensors with their checksums. The result is not nil.
-func describeContents(tensors []Tensor) ([]tensorInfo, error) {
-	var copier copier
-	defer copier.close()
-	sums, err := copier.checksums(tensors)
+	sums, err := checksumsOf(tensors)
 	if err != nil {
 		return nil, err
 	}
@@ -372,6 +401,7 @@ func describeContents(tensors []Tensor) ([]tensorInfo, error) {
 	infos := make([]tensorInfo, len(tensors))
 	for i, t := range tensors {
 		infos[i] = infoOf(t)
+		infos[i].Shape = slices.Clone(t.Shape)
 		infos[i].Checksum = sums[i]
 	}
 	return infos, nil

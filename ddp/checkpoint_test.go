@@ -329,48 +329,89 @@ func TestFailedWriteKeepsCheckpoint(t *testing.T) {
 	assert.Equal(t, before, readDir(t, dir))
 }
 
-// The program counts a step only after its checkpoint.
-func TestNextAmendsCheckpoint(t *testing.T) {
-	tests := map[string]struct {
-		increment   int64
+// The program counts its second step only after the checkpoint. A restart must not get past that mistake.
+func TestChangeAfterCheckpoint(t *testing.T) {
+	for name, test := range map[string]struct {
+		changes     func(rank int) bool
+		local       bool
 		writerFails bool
-		warnings    int
+		savesAgain  bool
+		want        error
+		resumed     int64
 	}{
-		"unchanged":    {},
-		"changed":      {increment: 1, warnings: 1},
-		"writer fails": {increment: 1, writerFails: true},
-	}
-	for name, test := range tests {
+		"unchanged":       {changes: func(int) bool { return false }, resumed: 1},
+		"saved again":     {savesAgain: true, resumed: 2},
+		"changed":         {want: allreduce.ErrInvalid},
+		"writer fails":    {writerFails: true, want: allreduce.ErrInvalid},
+		"on one rank":     {changes: func(rank int) bool { return rank == 1 }, want: ErrDiverged},
+		"in local tensor": {changes: func(rank int) bool { return rank == 1 }, local: true, want: allreduce.ErrInvalid},
+	} {
 		t.Run(name, func(t *testing.T) {
 			dir := testenv.TempDir(t)
-			var log logBuffer
-			newCluster(t, Config{}, log.option()).run(2, func(ctx context.Context, j *Job) {
-				count := []int64{0}
+			stateOf := func(count []int64) Tensors {
 				state := Tensors{NewTensor("counter", count)}
+				state[0].Local = test.local
+				return state
+			}
+
+			newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+				count := []int64{0}
+				state := stateOf(count)
 				require.NoError(t, j.Resume(ctx, dir, state))
+				require.NoError(t, j.Checkpoint(ctx, state))
 				require.NoError(t, j.Next(ctx, state))
 				j.EndStep()
+				count[0]++
 				require.NoError(t, j.Checkpoint(ctx, state))
 
-				// The other rank must have committed, or else it would write for that reason.
+				// The other rank must have committed, or else it would write the changed state.
 				_, err := j.Mean(ctx, 0, 1)
 				require.NoError(t, err)
+				if test.changes == nil || test.changes(j.Rank()) {
+					count[0]++
+				}
+				if test.savesAgain {
+					require.NoError(t, j.Checkpoint(ctx, state))
+				}
 				if test.writerFails && j.IsLeader() {
 					_ = crash(j)
 					return
 				}
-				count[0] += test.increment
-				require.NoError(t, j.Next(ctx, state))
+
+				err = j.Next(ctx, state)
+				assert.Equal(t, err, j.Err())
+				if assert.ErrorIs(t, err, test.want) && err != nil {
+					assert.ErrorContains(t, err, `tensor "counter"`)
+				}
 			})
-			assert.Equal(t, test.warnings, strings.Count(log.String(), "written again"))
+
+			rejected, err := filepath.Glob(filepath.Join(dir, "checkpoint-*-1.zip.rejected"))
+			require.NoError(t, err)
+			assert.Equal(t, test.want != nil, len(rejected) > 0)
 
 			newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
-				state := Tensors{counter(-1)}
-				require.NoError(t, j.Resume(ctx, dir, state))
-				assert.Equal(t, Tensors{counter(test.increment)}, state)
+				count := []int64{-1}
+				require.NoError(t, j.Resume(ctx, dir, stateOf(count)))
+				assert.Equal(t, test.resumed, count[0])
 			})
 		})
 	}
+}
+
+// A job that resumes from a checkpoint after Next takes that step again, so its changes are not lost.
+func TestStepAfterCheckpoint(t *testing.T) {
+	dir := testenv.TempDir(t)
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		count := []int64{0}
+		state := Tensors{NewTensor("counter", count)}
+		require.NoError(t, j.Resume(ctx, dir, state))
+		for range 3 {
+			require.NoError(t, j.Next(ctx, state))
+			require.NoError(t, j.Checkpoint(ctx, state))
+			count[0]++
+			j.EndStep()
+		}
+	})
 }
 
 // Rank 1 has no checkpoint, and must end with a matching state and step whenever rank 0 fails.

@@ -23,10 +23,11 @@ func (id checkpointID) compare(other checkpointID) int {
 	return cmp.Or(cmp.Compare(id.fence, other.fence), cmp.Compare(id.step, other.step))
 }
 
-// The names of a checkpoint, and of the file in which it is written.
+// The names of a checkpoint, of the file in which it is written, and of one that the job must not resume from.
 const (
 	completeName = "checkpoint-%d-%d.zip"
 	partialName  = "." + completeName + ".partial"
+	rejectedName = completeName + ".rejected"
 )
 
 func (id checkpointID) name(format string) string { return fmt.Sprintf(format, id.fence, id.step) }
@@ -91,6 +92,30 @@ func (d checkpointDir) create(id checkpointID, write func(*os.File) error) error
 		return err
 	}
 	return syncDir(string(d))
+}
+
+// reject renames the checkpoints of one step, with the fencing numbers from first to last,
+// so that no job resumes from them. It does not delete them, because the user may prefer one to the loss of its steps.
+func (d checkpointDir) reject(first, last checkpointID) error {
+	ids, err := d.list(completeName)
+	if err != nil {
+		return err
+	}
+
+	for _, id := range ids {
+		if id.step != last.step || id.fence < first.fence || id.fence > last.fence {
+			continue
+		}
+
+		err := os.Rename(d.path(id), d.pathAs(rejectedName, id))
+		if err == nil {
+			err = syncDir(string(d))
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the other ranks are renaming it too
+			return err
+		}
+	}
+	return nil
 }
 
 // syncDir makes the new entries of a directory durable, where the file system offers a way.

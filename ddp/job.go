@@ -64,7 +64,8 @@ type Config struct {
 	// to bfloat16 if that is set too.
 	Quantized bool
 	// CheckEvery is the number of steps between comparisons of the ranks' [State]. The default is 100.
-	// A negative value disables them, and the one in [Job.Close].
+	// A negative value disables them, the one in [Job.Close], and the one before a rank leaves a job without
+	// sharded tensors.
 	CheckEvery int
 	// NoSignals leaves signals to the program. By default, SIGTERM has the effect of [Job.Leave], and
 	// SIGUSR1 that of [Job.Stop], until the job is closed. SIGTERM is left alone while a rank is
@@ -146,9 +147,9 @@ type Job struct {
 	origin        origin
 	joinedAt      int64
 	history       history
-	state         State    // of the latest Next
-	checksums     []uint32 // by replicated tensor
-	views         viewWatch
+	state         State      // of the latest Next
+	checksums     []uint32   // by replicated tensor
+	views         *viewWatch // nil until a Next with a state of type Tensors
 	checkpoints   checkpoints
 	early         *earlyNext // the result of a Next that Resume has made, until the program calls Next
 

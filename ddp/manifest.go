@@ -57,6 +57,11 @@ func (t tensorInfo) String() string {
 	return fmt.Sprintf("%q %s%v (%d bytes%s)", t.Name, t.Type, t.Shape, t.Bytes, local)
 }
 
+// equal reports whether t and other describe the same contents.
+func (t tensorInfo) equal(other tensorInfo) bool {
+	return t.Checksum == other.Checksum && t.Bytes == other.Bytes && t.String() == other.String()
+}
+
 // view returns a tensor without memory.
 func (t tensorInfo) view() Tensor {
 	return Tensor{Name: t.Name, Type: t.Type, Shape: t.Shape, Local: t.Local}

@@ -178,26 +178,22 @@ func TestPartsWithBadFile(t *testing.T) {
 	})
 }
 
-func TestNextAmendsCheckpointOfParts(t *testing.T) {
+// Only the part of rank 1 changes, but all ranks fail.
+func TestChangeOfPartAfterCheckpoint(t *testing.T) {
 	dir := testenv.TempDir(t)
-	var log logBuffer
-	newCluster(t, Config{}, log.option()).run(2, func(ctx context.Context, j *Job) {
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
 		own := []int64{1}
 		state := Tensors{NewTensor("own", own).Part(j.Rank(), 2)}
 		require.NoError(t, j.Resume(ctx, dir, state))
 		require.NoError(t, j.Checkpoint(ctx, state))
 		require.NoError(t, j.Next(ctx, state))
-		assert.NotContains(t, log.String(), "written again")
+		j.EndStep()
 
 		require.NoError(t, j.Checkpoint(ctx, state))
 		own[0] += int64(j.Rank())
-		require.NoError(t, j.Next(ctx, state))
+		err := j.Next(ctx, state)
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorContains(t, err, `tensor "own" has changed on rank 1`)
 	})
-	assert.Equal(t, 1, strings.Count(log.String(), "written again"))
-
-	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
-		whole := make([]int64, 2)
-		require.NoError(t, j.Resume(ctx, dir, Tensors{NewTensor("own", whole)}))
-		assert.Equal(t, []int64{1, 2}, whole)
-	})
+	assert.Regexp(t, `-0\.zip$`, latestCheckpoint(t, dir))
 }

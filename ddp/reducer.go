@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 	"runtime"
 	"slices"
 
@@ -94,7 +95,8 @@ type reducer struct {
 	wire          array                     // in wireType; empty unless that differs from element
 	registrations []*allreduce.Registration // of the arrays that the collectives use, with group
 
-	steps int // completed
+	views        *viewWatch // to which the reducer reports; see reportGradients
+	watchedSteps int        // completed since it began to do so
 
 	ctx         context.Context // not nil between Begin and Wait
 	running     bool            // in Run
@@ -415,7 +417,6 @@ func (r *reducer) endStep(err error) (int, error) {
 		}
 	}
 
-	r.steps++
 	r.reportGradients()
 	r.job.EndStep()
 	return r.total, nil
@@ -425,20 +426,37 @@ func (r *reducer) endStep(err error) (int, error) {
 // first few steps and not only the first: if a layer's weights start as zeros, the gradients that pass through
 // it are zero at first.
 func (r *reducer) reportGradients() {
-	const watchedSteps = 8
-	if r.steps > watchedSteps || !r.job.views.active() {
+	const maxWatchedSteps = 8
+	if r.views != r.job.views { // the job has a new state after ErrRanksChanged, or has just got its first
+		r.views = r.job.views
+		r.watchedSteps = 0
+		for i := range r.entries {
+			r.entries[i].reported = false
+		}
+	}
+	if r.views == nil || r.watchedSteps == maxWatchedSteps {
 		return
 	}
+	r.watchedSteps++
 
 	for i, s := range r.entries {
 		if s.reported {
 			continue
 		}
 
-		// A mean on a device is assumed not to be zero, because checking it is not worth a copy.
 		mean := r.means().part(s.span)
-		if mean.Kind() == mem.OnDevice || slices.ContainsFunc(mean.Bytes(), func(b byte) bool { return b != 0 }) {
-			r.job.views.addGradient(mean.Len())
+		var largest float64
+		switch {
+		case mean.Kind() == mem.OnDevice: // assume that it is large, because checking it is not worth a copy
+			largest = math.Inf(1)
+		case r.element == reduce.Float32:
+			largest = largestOf[float32](mean.Bytes())
+		default:
+			largest = largestOf[float64](mean.Bytes())
+		}
+
+		if largest > 0 {
+			r.views.gradients = append(r.views.gradients, watchedGradient{bytes: mean.Len(), largest: largest})
 			r.entries[i].reported = true
 		}
 	}

@@ -14,8 +14,8 @@ package ddp
 // If rank 0 had committed transaction 8, rank 1 would also return nil from that call, which may be the last one of the
 // program. Both would regroup in transaction 9.
 //
-// If a rank joins or leaves on request, all parts still exist. The job then first writes a checkpoint, so that it
-// repeats no step.
+// If a rank joins or leaves on request, all parts still exist. The job then first compares the ranks' states and
+// writes a checkpoint, so that it repeats no step.
 
 import (
 	"context"
@@ -111,7 +111,7 @@ func (j *Job) startOver() {
 	j.departed = nil
 	j.partsSaved = false
 	j.state = nil
-	j.views = viewWatch{}
+	j.views = nil
 	j.checkpoints = checkpoints{}
 
 	j.step = 0

@@ -709,3 +709,62 @@ func TestCloseReportsIgnoredChange(t *testing.T) {
 		}
 	})
 }
+
+// One rank's weight is wrong, and the planned change would leave only one of the two values.
+func TestPlannedChangeComparesStates(t *testing.T) {
+	for name, test := range map[string]struct {
+		sharded, joins bool
+		wrong          int // the rank
+	}{
+		"leave":                      {},
+		"wrong rank leaves":          {wrong: 1},
+		"sharded leave":              {sharded: true},
+		"sharded join":               {sharded: true, joins: true},
+		"sharded join, writer right": {sharded: true, joins: true, wrong: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := testenv.TempDir(t)
+				c := newVirtualCluster(t, Config{CheckEvery: 1 << 30})
+				stateOf := func(j *Job, weight []int64) Tensors {
+					state := Tensors{NewTensor("weight", weight)}
+					if test.sharded {
+						first, end := partition(6, j.Rank(), j.Size())
+						state = append(state, NewTensor("moments", make([]int64, end-first)).Part(first, 6))
+					}
+					return state
+				}
+
+				c.run(2, func(ctx context.Context, j *Job) {
+					weight := []int64{0}
+					state := stateOf(j, weight)
+					require.NoError(t, j.Resume(ctx, dir, state))
+					require.NoError(t, j.Next(ctx, state))
+					j.EndStep()
+					if j.Rank() == test.wrong {
+						weight[0]++
+					}
+
+					switch {
+					case j.Rank() == 0:
+					case test.joins:
+						c.start(2, 3, func(ctx context.Context, j *Job) {
+							assert.ErrorIs(t, j.Resume(ctx, dir, stateOf(j, []int64{0})), ErrDiverged)
+						})
+					default:
+						j.Leave()
+					}
+
+					var err error
+					for err == nil {
+						compute()
+						err = j.Next(ctx, state)
+					}
+					assert.ErrorIs(t, err, ErrDiverged)
+					assert.Regexp(t, `tensor "weight" .* 1 of 2 ranks`, err)
+				})
+				assert.Empty(t, readDir(t, dir))
+			})
+		})
+	}
+}

@@ -13,8 +13,8 @@ import (
 // Save checks state as [Job.Check] does, and then calls write on the most senior rank. If that rank
 // fails, a survivor calls write, so write should replace its file atomically. All ranks must call Save.
 // If it returns nil on any rank, write has returned nil on some rank. An error of write is returned on
-// all ranks, on the others only as text, and leaves the job usable. The exception is an error that wraps
-// [ErrSuperseded], with which all ranks leave the job.
+// all ranks, and leaves the job usable. The others get its text, and whether it wraps [allreduce.ErrInvalid] or
+// [ErrSuperseded]. With ErrSuperseded, all ranks leave the job.
 //
 // By default, the others wait for write without a limit, and log a straggler warning after
 // Config.Group.WarnAfter. If you set an OpTimeout, it must exceed the time that write takes. JoinTimeout must
@@ -58,7 +58,16 @@ func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) e
 		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
 	}
 
-	writeErr, err := j.transactWrite(ctx, state, attempt)
+	compared := state
+	if !j.Started() {
+		compared = nil // the ranks' states may still differ
+	}
+
+	var writeErr error // of the attempt that commits
+	err := j.doChecked(ctx, callSave, compared, func(*allreduce.Group) (err error) {
+		writeErr, err = attempt(ctx, state)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -77,23 +86,6 @@ func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) e
 		j.scheduler.reportSave()
 	}
 	return writeErr
-}
-
-// transactWrite runs the transaction of Save. Its results are those of the attempt that commits.
-func (j *Job) transactWrite(ctx context.Context, state State, attempt writeAttempt) (writeErr, err error) {
-	compared := state
-	if !j.Started() {
-		compared = nil // the ranks' states may still differ
-	}
-
-	err = j.doChecked(ctx, callSave, compared, func(*allreduce.Group) (err error) {
-		writeErr, err = attempt(ctx, state)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return writeErr, nil
 }
 
 // onSenior returns a writeAttempt that calls write on the most senior rank.
@@ -144,6 +136,7 @@ func (j *Job) write(f func() error) error {
 const (
 	plainError byte = iota
 	supersededError
+	invalidError
 )
 
 // encodeError returns nil if err is nil.
@@ -153,21 +146,28 @@ func encodeError(err error) []byte {
 	}
 
 	kind := plainError
-	if errors.Is(err, ErrSuperseded) {
+	switch {
+	case errors.Is(err, ErrSuperseded):
 		kind = supersededError
+	case errors.Is(err, allreduce.ErrInvalid):
+		kind = invalidError
 	}
 	return append([]byte{kind}, err.Error()...)
 }
 
-// decodeError returns an error with the text of the original one. It wraps ErrSuperseded if the original did.
+// decodeError returns an error with the text of the original one. It wraps ErrSuperseded or ErrInvalid if the
+// original did.
 func decodeError(encoded []byte) error {
 	if len(encoded) == 0 {
 		return nil
 	}
 
 	text := string(encoded[1:])
-	if encoded[0] == supersededError {
+	switch encoded[0] {
+	case supersededError:
 		return &remoteError{text: text, kind: ErrSuperseded}
+	case invalidError:
+		return &remoteError{text: text, kind: allreduce.ErrInvalid}
 	}
 	return errors.New(text)
 }

@@ -8,21 +8,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // writeSharded is the writeAttempt of Checkpoint.
 func (j *Job) writeSharded(ctx context.Context, state State) (writeErr, err error) {
-	if writeErr, err = j.writeParts(ctx, state, j.senior()); writeErr != nil || err != nil {
-		return writeErr, err
-	}
-
-	j.checkpoints.written, err = j.describeContribution(state)
-	return nil, err
+	return j.writeParts(ctx, state, j.senior())
 }
 
 // writeParts makes the given rank write a checkpoint with the parts of all ranks. Its results are those of a
@@ -37,47 +29,22 @@ func (j *Job) writeParts(ctx context.Context, state State, writer int) (writeErr
 	}
 	defer parts.close()
 
+	stale, err := j.rejectStaleParts(ctx, state, parts)
+	if err != nil {
+		return nil, err
+	}
 	if parts.isRoot() {
-		writeErr = j.write(func() error { return j.writeCheckpoint(Tensors(parts.tensors), parts) })
+		writeErr = j.write(func() error {
+			if stale != nil {
+				return stale
+			}
+			return j.writeCheckpoint(Tensors(parts.tensors), parts)
+		})
 	}
 	if err := parts.finishGathering(); err != nil {
 		return nil, err
 	}
 	return shareFailure(ctx, j.group, writeErr)
-}
-
-// describeContribution is describeContents for those of this rank's tensors that Checkpoint saves.
-func (j *Job) describeContribution(state State) ([]tensorInfo, error) {
-	tensors, err := j.tensorsOf(state)
-	if err != nil {
-		return nil, err
-	}
-
-	if j.rank != j.senior() {
-		tensors = slices.DeleteFunc(slices.Clone(tensors), func(t Tensor) bool { return !t.isPart() })
-	}
-	return describeContents(tensors)
-}
-
-// rewriteShardedIfChanged is the writeAttempt of amendCheckpoint.
-func (j *Job) rewriteShardedIfChanged(ctx context.Context, state State) (writeErr, err error) {
-	current, err := j.describeContribution(state)
-	if err != nil {
-		return nil, err
-	}
-
-	changes := []int{0}
-	if !reflect.DeepEqual(current, j.checkpoints.written) {
-		changes[0] = 1
-	}
-	if err := allreduce.AllReduce(ctx, j.group, changes, reduce.Sum); err != nil || changes[0] == 0 {
-		return nil, err
-	}
-
-	if j.rank == j.senior() {
-		j.warnOfLateChange()
-	}
-	return j.writeSharded(ctx, state)
 }
 
 // resumeSharded implements Resume for a state with parts, on a rank that is not joining.

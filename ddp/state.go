@@ -92,10 +92,10 @@ type Restorer interface {
 // Tensors is a [State] whose arrays never move. If an update allocates new ones, implement State instead.
 // Convert Tensors to State once, or pass its address, to avoid an allocation in each step.
 //
-// The job tries to detect arrays that have moved. If arrays that appear to be weights have not changed since
-// the first step, although their gradients were not zero, a joining rank gets [allreduce.ErrMismatch] instead
-// of old weights. The leader warns of that after Config.CheckEvery steps. If the weights are frozen on purpose,
-// implement State, which is not checked in this way.
+// The job detects arrays that have moved. If arrays that appear to be weights have not changed since the first step,
+// although a [Reducer] has computed gradients for them, [Job.Checkpoint] returns [allreduce.ErrInvalid] and a joining
+// rank gets [allreduce.ErrMismatch]. If the weights are frozen on purpose, implement State, which is not checked in
+// this way.
 type Tensors []Tensor
 
 // Tensors returns t.

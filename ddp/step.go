@@ -30,8 +30,10 @@ import (
 // request during this call, so that a preempted job saves its state. A call of Stop or Leave on any rank ends
 // the wait early, with ErrStopped on all ranks.
 //
-// Next returns [ErrStopped] or [ErrLeft] on request. Every Config.CheckEvery steps it compares
-// checksums of the state, and returns [ErrDiverged] with the rank and the tensor if they differ.
+// Next returns [ErrStopped] or [ErrLeft] on request. It compares checksums of the state every Config.CheckEvery
+// steps, before a rank leaves, and before a rank joins a job with sharded tensors. If they differ, it returns
+// [ErrDiverged] with the rank and the tensor. It returns [allreduce.ErrInvalid] if the state has changed since
+// a [Job.Checkpoint] at this step; see [Job.VerifyCheckpoint].
 func (j *Job) Next(ctx context.Context, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -47,7 +49,10 @@ func (j *Job) Next(ctx context.Context, state State) error {
 		j.state = state
 		return early.err
 	}
-	if err := j.amendCheckpoint(ctx, state); err != nil {
+	if saved := j.checkpoints.latest; saved != nil && saved.first.step != j.step {
+		j.checkpoints.latest = nil // a job that resumes from that checkpoint repeats the step since, with all its changes
+	}
+	if err := j.VerifyCheckpoint(ctx, state); err != nil {
 		return err
 	}
 
@@ -174,6 +179,8 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 
 		// All ranks see the same statuses, so they take matching branches.
 		switch {
+		case someJoin && j.history.sharded && j.mustCompare():
+			err = j.prepareComparison(start)
 		case someLackState && j.history.sharded && (someJoin || j.regrouping()):
 			err = j.admitToRegroup(ctx)
 		case someLackState:
@@ -182,6 +189,8 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 			return ErrStopped, nil
 		case j.afterClose != nil && j.history.closeSeenIn > 0:
 			return nil, j.afterClose
+		case someLeave && j.mustCompare():
+			err = j.prepareComparison(start)
 		case someLeave:
 			if stop, err = j.letLeave(ctx); stop != nil {
 				return stop, nil
@@ -205,6 +214,9 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 
 // beginStep exchanges statuses with the pending requests, and checks the state if that is due.
 func (j *Job) beginStep(ctx context.Context, start *stepStart) (err error) {
+	if j.Joining() {
+		start.sums = stateChecksum{} // this rank may have had the state before an eviction
+	}
 	if !start.sums.valid && j.checkIsDue() {
 		if start.sums, err = j.checksum(j.state); err != nil {
 			return err
@@ -311,6 +323,25 @@ func (j *Job) checkIsDue() bool {
 		return false
 	}
 	return j.step%n == 0 || j.step/n > j.startedAt/n
+}
+
+// mustCompare reports whether the ranks have yet to compare their states, before a planned change discards a copy. A rank
+// that leaves takes its copy with it, and a sharded job keeps only that of the rank that writes its checkpoint. If the
+// remaining copy were wrong, no later comparison could show it.
+//
+// A sharded job compares even if CheckEvery is negative, as it does before any other checkpoint.
+func (j *Job) mustCompare() bool {
+	isEnabled := j.cfg.CheckEvery > 0 || j.history.sharded
+	isUnchecked := func(s status) bool { return s.origin == replicated && !s.checked }
+	return isEnabled && !j.regrouping() && j.anyRank(isUnchecked)
+}
+
+// prepareComparison makes the next round of startStep compare the states.
+func (j *Job) prepareComparison(start *stepStart) (err error) {
+	if j.Started() && !start.sums.valid {
+		start.sums, err = j.checksum(j.state)
+	}
+	return err
 }
 
 // letLeave returns ErrLeft on the ranks that want to leave, and continues without them on the others.

@@ -84,6 +84,7 @@ const (
 	callClose
 	callResume
 	callResumeParts
+	callVerify
 )
 
 func (c call) String() string {
@@ -99,6 +100,7 @@ func (c call) String() string {
 		callClose:       "closing",
 		callResume:      "resuming",
 		callResumeParts: "resuming a state with parts",
+		callVerify:      "starting a step after a checkpoint",
 	}[c]
 }
 
