@@ -56,7 +56,8 @@ func writeArchive(w io.Writer, step int, tensors []Tensor, parts *partStream) ([
 		}
 
 		if t.isPart() {
-			infos[i] = tensorInfo{Name: t.Name, Type: t.Type, Shape: []int{t.Total}, Bytes: parts.sizes[i]}
+			infos[i] = tensorInfo{Name: t.Name, Type: t.Type, Shape: parts.shapes[i], Bytes: parts.sizes[i]}
+			infos[i].FromRows = len(parts.shapes[i]) > 1
 			err = parts.gather(i, write)
 		} else {
 			infos[i] = infoOf(t)
@@ -137,6 +138,9 @@ func readParts(r io.ReaderAt, size int64, parts *partStream) error {
 		}
 		if info.Bytes != parts.sizes[i] {
 			return incompatible(fmt.Errorf("it has tensor %v, but the parts have %d bytes", info, parts.sizes[i]))
+		}
+		if shape := parts.shapes[i]; len(shape) > 1 && len(info.Shape) > 1 && !slices.Equal(shape, info.Shape) {
+			return incompatible(fmt.Errorf("it has tensor %v, but the parts add up to the shape %v", info, shape))
 		}
 
 		load := func(read func([]byte) error) error { return parts.scatter(i, read) }
@@ -253,14 +257,26 @@ func matchingTensors(state State, infos []tensorInfo) ([]Tensor, error) {
 	var own manifest
 	for i, t := range tensors {
 		own.Tensors = append(own.Tensors, infoOf(t))
+		if i >= len(infos) {
+			continue
+		}
 
-		// Parts can come from a tensor of any shape, so a program can shard a tensor that it used to replicate.
-		if t.isPart() && i < len(infos) {
+		elements := countElements(infos[i].Shape)
+		switch {
+		// Parts can come from a whole tensor, so a program can shard a tensor that it used to replicate. readParts compares
+		// the shapes, because this rank's part may be empty.
+		case t.isPart():
 			saved.Tensors[i].IsPart = true
-			saved.Tensors[i].Total = countElements(infos[i].Shape)
+			saved.Tensors[i].Total = elements
+		case infos[i].FromRows && len(t.Shape) == 1:
+			saved.Tensors[i].Shape = []int{elements}
 		}
 	}
 	if got, want, differ := firstDifference(saved, own); differ {
+		if totalsDiffer(saved, own) {
+			return nil, fmt.Errorf("the file does not fit the program: it has %s, but the state has %s; %s; "+
+				"for another model, use another directory", got, want, totalAdvice)
+		}
 		return nil, incompatible(fmt.Errorf("it has %s, but the state has %s", got, want))
 	}
 	return tensors, nil

@@ -27,6 +27,10 @@ type tensorInfo struct {
 	Local      bool
 	Checksum   uint32 // only if the contents are being compared
 
+	// FromRows marks a tensor in a checkpoint that has got its axes from those of its parts. Like any other sharded
+	// tensor, it can be loaded into a whole tensor with one axis.
+	FromRows bool `json:",omitempty"`
+
 	// These describe a part. A checkpoint has only whole tensors.
 	IsPart bool `json:"-"`
 	Total  int  `json:"-"`
@@ -113,11 +117,31 @@ func (m manifest) validate() error {
 
 // compareManifests returns an error with the first difference between this rank's manifest and root's.
 func (j *Job) compareManifests(own, other manifest, root int) error {
-	if got, want, differ := firstDifference(own, other); differ {
-		return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks; %s",
-			allreduce.ErrMismatch, j.launchRank, got, j.launchRankOf(root), want, partAdvice)
+	got, want, differ := firstDifference(own, other)
+	if !differ {
+		return nil
 	}
-	return nil
+
+	advice := partAdvice
+	if totalsDiffer(own, other) {
+		advice = totalAdvice
+	}
+	return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks; %s",
+		allreduce.ErrMismatch, j.launchRank, got, j.launchRankOf(root), want, advice)
+}
+
+// totalAdvice ends the errors about a sharded tensor with another number of elements.
+const totalAdvice = "the total of a sharded tensor must not depend on the number of ranks; compute a rank's own values " +
+	"from the step, or keep them in a fixed number of slots that the ranks divide"
+
+// totalsDiffer reports whether the first tensors in which two manifests differ are parts with different totals.
+func totalsDiffer(a, b manifest) bool {
+	for i := range min(len(a.Tensors), len(b.Tensors)) {
+		if x, y := a.Tensors[i], b.Tensors[i]; x.String() != y.String() {
+			return x.IsPart && y.IsPart && x.Name == y.Name && x.Total != y.Total
+		}
+	}
+	return false
 }
 
 // firstDifference returns the first lines in which two manifests differ.

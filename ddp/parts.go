@@ -17,6 +17,12 @@ import (
 // empty, and each element must be in exactly one of them. The parts must be in the state that the program passes to
 // [Job.Resume] and to its first [Job.Next], and that state must not be a [Restorer].
 //
+// If t has several axes, it must consist of whole rows of the sharded tensor. All axes but the first must then be the same
+// on all ranks and in the checkpoint, unless that has the tensor with only one axis. Give a part one axis to divide
+// the tensor anywhere else.
+//
+// total must not depend on the number of ranks, or the survivors of a failure cannot resume; see [Tensor.Local].
+//
 // The job never compares a part, nor replaces it with that of another rank. [Job.Checkpoint] saves the parts of all
 // ranks, and Resume gives each rank the elements that it declares then, on any number of ranks. No rank needs
 // memory for the whole tensor.
@@ -107,6 +113,57 @@ func (j *Job) gatherExtents(ctx context.Context, tensors []Tensor) ([][]extent, 
 		slices.SortStableFunc(extents, func(a, b extent) int { return cmp.Compare(a.offset, b.offset) })
 	}
 	return byTensor, nil
+}
+
+// gatherRows returns the shape of a row by tensor, which is all axes of a part but the first. It has none for a tensor
+// whose parts are all empty or have one axis. All ranks must call it with matching tensors. Ranks whose rows differ get an
+// error as from requireAgreement.
+func (j *Job) gatherRows(ctx context.Context, tensors []Tensor) ([][]int, error) {
+	own := make([][]int, len(tensors))
+	for i, t := range tensors {
+		if t.isPart() && len(t.Shape) > 1 && countElements(t.Shape) > 0 {
+			own[i] = t.Shape[1:]
+		}
+	}
+	all, err := allreduce.AllGatherValue(ctx, j.group, own)
+	if err != nil {
+		return nil, err
+	}
+
+	rows := make([][]int, len(tensors))
+	for i, t := range tensors {
+		hasRows := func(rank int) bool { return i < len(all[rank]) && len(all[rank][i]) > 0 }
+		reference := j.seniorAmong(func(rank int) bool { return hasRows(rank) && j.statuses[rank].origin != late })
+		if reference < 0 {
+			continue
+		}
+		rows[i] = all[reference][i]
+
+		differs := func(rank int) bool { return hasRows(rank) && !slices.Equal(all[rank][i], rows[i]) }
+		err := j.requireAgreement(reference, differs, func(rank int) error {
+			return fmt.Errorf("%w: tensor %q has rows of the shape %v on rank %d, but %v on rank %d; %s", allreduce.ErrMismatch,
+				t.Name, all[rank][i], j.launchRankOf(rank), rows[i], j.launchRankOf(reference), rowAdvice)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return rows, nil
+}
+
+const rowAdvice = "divide the tensor along its first axis, or give its parts only one axis"
+
+// wholeShape returns the shape of the sharded tensor of t, whose rows have the given shape, or an error unless each of
+// its extents consists of such rows. Without a shape for its rows, the tensor has one axis.
+func (j *Job) wholeShape(t Tensor, row []int, extents []extent) ([]int, error) {
+	n := countElements(row)
+	for _, e := range extents {
+		if n <= 0 || e.elements%n != 0 { // the extents cover the tensor, so the offsets need no check
+			return nil, fmt.Errorf("%w: tensor %q has rows of the shape %v, but the part of rank %d has %d elements; %s",
+				allreduce.ErrInvalid, t.Name, row, j.launchRankOf(e.rank), e.elements, rowAdvice)
+		}
+	}
+	return append([]int{t.Total / n}, row...), nil
 }
 
 func countElements(shape []int) int {

@@ -117,6 +117,8 @@ func TestInvalidParts(t *testing.T) {
 		{[2]Tensor{part(3, -1, 6), part(3, 3, 6)}, "rank 0 has 3 elements from offset -1"},
 		{[2]Tensor{part(3, 0, 6), part(3, 3, 6, 2)}, "rank 1 has 12 bytes, but a Shape with 2 elements"},
 		{[2]Tensor{part(3, 0, 6, 0), part(3, 3, 6)}, "rank 0 has 12 bytes, but a Shape with 0 elements"},
+		{[2]Tensor{part(6, 0, 12, 2, 3), part(6, 6, 12, 3, 2)}, "rows of the shape [2] on rank 1, but [3] on rank 0"},
+		{[2]Tensor{part(1, 0, 7), part(6, 1, 7, 3, 2)}, "rows of the shape [2], but the part of rank 0 has 1 elements"},
 		{[2]Tensor{part(3, 0, -6), part(3, 3, -6)}, "Total is not positive"},
 		{[2]Tensor{part(3, 0, 0), part(3, 3, 0)}, "rank 1 is resuming a state with parts"},
 		{[2]Tensor{part(3, 0, 6), part(3, 3, 7)}, "7 elements in total"},
@@ -196,4 +198,81 @@ func TestChangeOfPartAfterCheckpoint(t *testing.T) {
 		assert.ErrorContains(t, err, `tensor "own" has changed on rank 1`)
 	})
 	assert.Regexp(t, `-0\.zip$`, latestCheckpoint(t, dir))
+}
+
+// table returns this rank's rows of a table whose elements are their own indices. Rank 0 of several has no rows.
+func table(j *Job, rows int, row ...int) Tensor {
+	first, end := 0, 0
+	if j.Size() == 1 {
+		end = rows
+	} else if j.Rank() > 0 {
+		first, end = partition(rows, j.Rank()-1, j.Size()-1)
+	}
+
+	n := countElements(row)
+	var data []int32
+	for i := first * n; i < end*n; i++ {
+		data = append(data, int32(i))
+	}
+	if first == end {
+		return NewTensor("table", data).Part(0, rows*n)
+	}
+	return NewTensor("table", data, append([]int{end - first}, row...)...).Part(first*n, rows*n)
+}
+
+func TestPartsKeepTheirShape(t *testing.T) {
+	save := func(rows int, row ...int) string {
+		dir := testenv.TempDir(t)
+		newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+			state := Tensors{table(j, rows, row...)}
+			require.NoError(t, j.Resume(ctx, dir, state))
+			require.NoError(t, j.Checkpoint(ctx, state))
+		})
+		return dir
+	}
+	withAxes, flat := save(12, 2, 2), save(48)
+
+	for _, test := range []struct {
+		dir   string
+		shape []int
+		whole bool
+		want  string
+	}{
+		{dir: withAxes, shape: []int{12, 2, 2}},
+		{dir: withAxes, shape: []int{12, 2, 2}, whole: true},
+		{dir: withAxes, shape: []int{48}},
+		{dir: withAxes, shape: []int{48}, whole: true},
+		{dir: flat, shape: []int{4, 12}},
+		{dir: withAxes, shape: []int{4, 12}, want: `"table" int32\[12 2 2\] .* the shape \[4 12\]`},
+		{dir: withAxes, shape: []int{12, 4, 1}, want: `"table" int32\[12 2 2\] .* the shape \[12 4 1\]`},
+		{dir: withAxes, shape: []int{4, 12}, whole: true, want: `"table" int32\[12 2 2\] .*"table" int32\[4 12\]`},
+	} {
+		ranks := 4
+		if test.whole {
+			ranks = 1
+		}
+		newCluster(t, Config{}).run(ranks, func(ctx context.Context, j *Job) {
+			want := table(j, test.shape[0], test.shape[1:]...)
+			if test.whole {
+				want = want.Part(0, 0)
+			}
+			got := want
+			got.Data = make([]byte, len(want.Data))
+
+			if err := j.Resume(ctx, test.dir, Tensors{got}); test.want != "" {
+				assert.Regexp(t, test.want, err)
+			} else if assert.NoError(t, err, test.shape) {
+				assert.True(t, bytes.Equal(want.Data, got.Data), test.shape)
+			}
+		})
+	}
+}
+
+// Each rank has declared its own value as a part, and one of them is gone.
+func TestTotalThatDependsOnTheRanks(t *testing.T) {
+	dir := testenv.TempDir(t)
+	putCheckpoint(t, dir, checkpointID{fence: 1}, NewTensor("own", []int64{0, 1, 2}))
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		assert.Regexp(t, `"own" .* must not depend on the number of ranks`, j.Resume(ctx, dir, ownElement(j)))
+	})
 }

@@ -19,7 +19,10 @@ type partStream struct {
 	tensors []Tensor
 	copier  copier
 
-	sizes  []int   // the bytes of each whole sharded tensor, by its index in tensors
+	// These describe each whole sharded tensor, by its index in tensors.
+	sizes  []int // in bytes
+	shapes [][]int
+
 	pieces []piece // those that this rank has yet to move
 	err    error   // of the group or a device; it ends the transfer
 }
@@ -63,13 +66,21 @@ func (j *Job) newPartStream(ctx context.Context, state State, root int) (s *part
 	if err != nil {
 		return nil, nil, err
 	}
+	rows, err := j.gatherRows(ctx, s.tensors)
+	if err != nil {
+		return nil, nil, err
+	}
 
 	s.sizes = make([]int, len(s.tensors))
+	s.shapes = make([][]int, len(s.tensors))
 	for i, t := range s.tensors {
 		if !t.isPart() {
 			continue
 		}
 		if failure := j.checkCoverage(t, extents[i]); failure != nil {
+			return nil, failure, nil
+		}
+		if s.shapes[i], failure = j.wholeShape(t, rows[i], extents[i]); failure != nil {
 			return nil, failure, nil
 		}
 		for _, e := range extents[i] {

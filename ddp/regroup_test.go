@@ -425,6 +425,7 @@ func TestShardedRefusesJoiningRank(t *testing.T) {
 		want  string
 	}{
 		"other model":  {Tensors{NewTensor("own", []int64{1}).Part(0, 9)}, testenv.TempDir(t), "sharded, 9 elements"},
+		"own values":   {Tensors{NewTensor("own", []int64{1}).Part(2, 3)}, testenv.TempDir(t), "not depend on the number of ranks"},
 		"whole tensor": {Tensors{NewTensor("own", []int64{1, 2})}, testenv.TempDir(t), "sharded, 2 elements"},
 		"restorer":     {&lazyState{}, testenv.TempDir(t), "Restorer"},
 		"no directory": {Tensors{NewTensor("own", []int64{1}).Part(0, 2)}, "", "call Resume"},

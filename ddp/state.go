@@ -18,8 +18,11 @@ type Tensor struct {
 	// DeviceData replaces Data for an array on a GPU; see [NewDeviceTensor].
 	DeviceData mem.Memory
 	// Local exempts the tensor from the divergence check. It is still copied at the start, to joining
-	// ranks and into checkpoints, so a rank may get the values of another. If each rank must keep its own
-	// values, use [Tensor.Part] instead. All ranks must mark the same tensors.
+	// ranks and into checkpoints, so a rank may get the values of another. All ranks must mark the same tensors.
+	//
+	// No tensor can hold values that belong to a rank, because the ranks change. Compute such values from the step
+	// and the sample, as for a random stream. Or keep them in a fixed number of slots, whatever the number of
+	// ranks, and divide the slots with [Tensor.Part].
 	Local bool
 	// Offset and Total are set by [Tensor.Part], and count elements. Both are 0 for a whole tensor.
 	Offset, Total int

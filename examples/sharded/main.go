@@ -15,6 +15,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime/debug"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
@@ -69,6 +70,7 @@ func fit(ctx context.Context, job *ddp.Job, o options) ([]float64, error) {
 		if !errors.Is(err, ddp.ErrRanksChanged) {
 			return weights, err
 		}
+		debug.FreeOSMemory() // frees the old parts before train allocates the new ones
 	}
 }
 
