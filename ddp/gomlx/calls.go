@@ -51,7 +51,7 @@ package gomlx
 //   - After Save, but before the third run, Stage is 2. The counter shows that the program has moved past the
 //     second run, so the position names no call. There is no backup and no arrival. The halving takes effect, as
 //     it should, and the third run starts normally. Since the halving has changed the store after Save, that run
-//     begins with a checkpoint of its own; see saves.amend.
+//     begins with a checkpoint of its own; see saves.compareStores.
 //
 // If only one rank is killed, its replacement does the same four things. It gets the state from a
 // survivor, as of the survivors' next step, instead of from a checkpoint.

@@ -32,8 +32,9 @@ import (
 // an error, count that run in a declared integer before Save. Otherwise a restart ignores this checkpoint, and
 // uses the one before.
 //
-// If a variable or a hyperparameter of a declared store changes between Save and the next run or [Backend.Next], the
-// job writes the checkpoint again before its next step.
+// If a variable or a hyperparameter of a declared store changes between Save and [Backend.Next], Next returns
+// allreduce.ErrInvalid, and no launch resumes from that checkpoint. A change between Save and a run counts as the setup
+// of that run, and the job writes another checkpoint before the run's first step.
 //
 // In a loop over [Backend.TrainStep], call Save between iterations. If another TrainStep follows it without a
 // [Backend.Next], that step returns allreduce.ErrInvalid, since a restart would repeat a part of the iteration.
@@ -125,7 +126,8 @@ type saves struct {
 	requests []handler // the checkpoints that this rank has asked for, at most one per directory
 
 	// supersedes means that the state must be saved again before the next step. The latest checkpoint names a run
-	// that has ended, so a restart from it would repeat the code after that run. See also calls.endLoop and amend.
+	// that has ended, so a restart from it would repeat the code after that run. See also calls.endLoop and
+	// compareStores.
 	supersedes  bool
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
@@ -137,10 +139,9 @@ type saves struct {
 	checksum     uint32
 
 	// comparesStores means that Save has written the state since the latest call or step. stores identifies the
-	// declared stores in that checkpoint; see amend.
+	// declared stores in that checkpoint; see compareStores.
 	comparesStores bool
-	stores         uint64
-	warnedOfChange bool
+	stores         storeChecksums
 
 	// counts holds handler.count for each handler of the state's stores, as of the latest call of noteHandlers. A
 	// count changes only if the program calls Handler.Save directly.
@@ -386,11 +387,13 @@ func (s *saves) close() error {
 func (s *saves) checkCall(r *replica, isFirst bool) error {
 	b := s.backend
 	if s.betweenCalls && s.checksum != b.calls.checksum {
-		return invalidf("the program has changed a declared value between Save and the next step, so a restart " +
-			"repeats what the value records; count each run in a declared integer, and call Save after updating all values")
+		if s.comparesStores { // the checkpoint is from a Save of this process, and not one that Resume has loaded
+			return b.calls.retractCheckpoint(valueChangedAfterSave)
+		}
+		return invalidf("%s", valueChangedAfterSave)
 	}
 	s.betweenCalls = false
-	if err := s.amend(r == nil); err != nil {
+	if err := s.compareStores(r == nil); err != nil {
 		return err
 	}
 
@@ -409,15 +412,19 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 	return nil
 }
 
-// amend requests another checkpoint if the declared stores have changed since Save. It reads the variables only in
-// the first call after a Save, so other steps cost nothing.
+const valueChangedAfterSave = "the program has changed a declared value between Save and the next step, so a restart " +
+	"repeats what the value records; count each run in a declared integer, and call Save after updating all values"
+
+// compareStores deals with a change of the declared stores since Save. It reads the variables only in the first call
+// after a Save, so other steps cost nothing.
 //
-// The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart
-// runs again. The adapter sees the same calls in both cases, so the change cannot be an error. The new
-// checkpoint is right in both cases: it contains the change, and its position names the call that is
-// starting, so the arrival undoes a repetition. Until it is written, however, the latest checkpoint lacks a change
-// from the end of the loop, which is the reason for the warning.
-func (s *saves) amend(inNext bool) error {
+// The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart runs again.
+// The adapter sees the same calls in both cases. Before Next, the change is an error, because the program can make it
+// after Next instead.
+//
+// The setup of a run has no such other place, so compareStores requests another checkpoint. That one is right in both
+// cases: it contains the change, and its position names the run that is starting, so the arrival undoes a repetition.
+func (s *saves) compareStores(inNext bool) error {
 	if !s.comparesStores {
 		return nil
 	}
@@ -425,16 +432,17 @@ func (s *saves) amend(inNext bool) error {
 
 	b := s.backend
 	current, err := b.state.checksumStores()
-	if err != nil || current == s.stores {
+	if err != nil {
 		return err
 	}
-	s.supersedes = true
 
-	// Before a run, such a change is the usual way to set up a stage.
-	if inNext && !s.warnedOfChange {
-		s.warnedOfChange = true
-		b.logOnLeader().Warn("a store has changed between Save and Next, so the checkpoint is written again; "+
-			"make the change before Save or after Next", "step", b.job.Step())
+	switch changed := current.firstDifference(s.stores); {
+	case changed == "":
+	case inNext:
+		return b.calls.retractCheckpoint("the program has changed " + changed + " between Save and Next, so a restart " +
+			"might lose the change; make it before Save or after Next")
+	default:
+		s.supersedes = true
 	}
 	return nil
 }

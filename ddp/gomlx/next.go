@@ -45,7 +45,8 @@ import (
 //
 // Next returns the errors of [ddp.Job.Next], and [ddp.ErrStopped] only after it has written a checkpoint. It returns
 // allreduce.ErrMismatch if the job was interrupted in a run, or if the program has changed a declared value on its
-// way from Resume. In a program that does not call Resume, Next does nothing, and each TrainStep is an iteration.
+// way from Resume. It returns allreduce.ErrInvalid if the declared state has changed since the Save that ended the
+// previous iteration. In a program that does not call Resume, Next does nothing, and each TrainStep is an iteration.
 func (b *Backend) Next() error {
 	if len(loopMethods()) > 0 {
 		return invalidf("Next: a hook has called it, but the steps of a hook belong to its run; remove the call")
@@ -78,8 +79,7 @@ func (b *Backend) Next() error {
 	// Only endStep resets stepBegun otherwise. If this iteration takes no step, the following Next must still call
 	// Job.Next.
 	b.stepBegun = false
-	c.startIteration()
-	return nil
+	return c.startIteration()
 }
 
 // An iteration is what the program does after a call of Next. It lasts until the following Next, or until the program
@@ -89,13 +89,17 @@ type iteration struct {
 	checksum uint32
 	counters uint64
 
+	// stores describes the declared stores at the start. It takes a pass over all variables, so it is set only in the first
+	// iteration after a checkpoint was loaded. That is the one iteration that the job may be running for a second time.
+	stores storeChecksums
+
 	start      int // the job's step at its Next
 	hasTrained bool
 	isSaved    bool // the program has called Save for the state, and has not trained since
 }
 
 // startIteration records the iteration that a successful Next has started.
-func (c *calls) startIteration() {
+func (c *calls) startIteration() (err error) {
 	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, start: c.backend.job.Step()}
 
 	// The program is about to leave this Next, so the position no longer names it. The exception is a Next at which no
@@ -103,6 +107,13 @@ func (c *calls) startIteration() {
 	if p := &c.backend.state.position; p.Call.Obstacle == "" {
 		p.Call = call{}
 	}
+
+	if c.count == 1 && c.backend.saves.hasState {
+		if c.iteration.stores, err = c.backend.state.checksumStores(); err != nil {
+			return c.backend.leave(err)
+		}
+	}
+	return nil
 }
 
 // isInUncountedIteration reports whether an iteration has started, and no declared counter has changed since.
@@ -207,8 +218,9 @@ func (c *calls) continueIteration() error {
 	}
 
 	// If the program has called Save since Next, a restart from that checkpoint would begin this iteration again. That
-	// is correct only if the iteration had neither trained nor changed a declared value before the Save.
-	isAsAtNext := !it.hasTrained && b.saves.checksum == it.checksum
+	// is correct only if the iteration had neither trained nor changed the declared state before the Save.
+	storesChanged := it.stores != nil && b.saves.comparesStores && !maps.Equal(it.stores, b.saves.stores)
+	isAsAtNext := !it.hasTrained && b.saves.checksum == it.checksum && !storesChanged
 	if b.saves.betweenCalls && !isAsAtNext {
 		return c.retractCheckpoint(savedWithinIteration)
 	}
@@ -222,7 +234,7 @@ func (c *calls) continueIteration() error {
 	return nil
 }
 
-// retractCheckpoint leaves the job, because the latest Save has turned out not to be the end of its iteration.
+// retractCheckpoint leaves the job, because the latest Save has turned out not to be the end of its iteration or stage.
 //
 // The checkpoint of that Save is already in the directory. If a launcher restarted the ranks, they would resume from it,
 // and repeat or skip a part of the iteration without an error. retractCheckpoint therefore first writes a later

@@ -178,22 +178,73 @@ func TestSaveWithinAnIteration(t *testing.T) {
 	assert.ErrorContains(t, refusal(t, dir, runningAllSteps(options{})), message)
 }
 
-// The program changes its store between Save and the following call, and gives up in the third of four iterations.
+func halve(p *program) {
+	if v := p.Trainer.Store().GetVariable(biasesPath); v != nil {
+		must(0, tensors.MutableFlatData(v.MustValue(), func(flat []float64) { flat[0] /= 2 }))
+	}
+}
+
+func countInParam(p *program) {
+	store := p.Trainer.Store()
+	changes, _ := store.GetParam("/changes")
+	text, _ := changes.(string)
+	store.SetParam("/changes", text+"x")
+}
+
+// A restart from the checkpoint would get past the mistake, so it must fail too.
+func TestChangeBetweenSaveAndNext(t *testing.T) {
+	skipOnXLA(t)
+	for message, change := range map[string]func(*program, *tally){
+		"variable " + biasesPath + " of store 1 between Save and Next": func(p *program, _ *tally) { halve(p) },
+		"hyperparameter /changes of store 1 between Save and Next":     func(p *program, _ *tally) { countInParam(p) },
+		"a declared value between Save":                                func(_ *program, declared *tally) { declared.Runs++ },
+	} {
+		dir := t.TempDir()
+		onRanks(t, 2, func(b *gomlx.Backend) {
+			var declared tally
+			p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
+			must(0, errors.Join(p.iterate(&declared, 1, p.nextBatch), p.save()))
+
+			change(p, &declared)
+			err := p.next()
+			assert.ErrorIs(t, err, allreduce.ErrInvalid)
+			assert.ErrorContains(t, err, message)
+		})
+		assert.ErrorContains(t, refusal(t, dir, runningAllSteps(options{})), message)
+	}
+}
+
+// The first launch ends just after a Save at the top of an iteration. The second one repeats the change before that Save.
+func TestChangeBetweenNextAndSave(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	upToSave := func(b *gomlx.Backend) *program {
+		var declared tally
+		p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
+		must(0, errors.Join(p.iterate(&declared, 1, p.nextBatch), p.next()))
+		halve(p)
+		must(0, p.save())
+		return p
+	}
+
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		upToSave(b)
+		return nil
+	})
+	_, err := launch(t, func(b *gomlx.Backend) error { return upToSave(b).nextBatch() })
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorContains(t, err, "has called Save within an iteration")
+}
+
+// The program changes its store where that is allowed, and gives up in the third of four iterations.
 func TestChangeAfterSave(t *testing.T) {
 	skipOnXLA(t)
-	halve := func(p *program) {
-		if v := p.Trainer.Store().GetVariable(biasesPath); v != nil {
-			must(0, tensors.MutableFlatData(v.MustValue(), func(flat []float64) { flat[0] /= 2 }))
-		}
-	}
-	count := func(p *program) {
-		store := p.Trainer.Store()
-		changes, _ := store.GetParam("/changes")
-		text, _ := changes.(string)
-		store.SetParam("/changes", text+"x")
-	}
 	nothing := func(*program) {}
-	step := func(p *program) error { return p.iteration(span(0, 4)) }
+	halveAndStep := func(p *program) error {
+		must(0, p.next())
+		halve(p)
+		return p.trainStep(span(0, 4))
+	}
 	run := func(p *program) error { return p.runSteps(2) }
 
 	for name, test := range map[string]struct {
@@ -201,11 +252,10 @@ func TestChangeAfterSave(t *testing.T) {
 		train  func(*program) error
 		bottom func(*program)
 	}{
-		"after Save, with Next": {nothing, step, halve},
-		"before Next":           {halve, step, nothing},
+		"after Next":            {nothing, halveAndStep, nothing},
 		"after Save, with runs": {nothing, run, halve},
 		"before a run":          {halve, run, nothing},
-		"hyperparameter":        {nothing, step, count},
+		"hyperparameter":        {nothing, run, countInParam},
 	} {
 		// finish returns the variables and the hyperparameter after launches that end in the given iterations.
 		finish := func(ends ...int) (variables map[string][]float64, changes any) {

@@ -147,25 +147,45 @@ func (s *state) header(asOfEnd bool) (stateHeader, error) {
 // lastStepPath is the variable through which graphs read the end of the current run. Each run sets it.
 var lastStepPath = model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName)
 
+// storeChecksums holds checksums of variables and hyperparameters, by their descriptions for errors.
+type storeChecksums map[string]uint64
+
+// firstDifference describes an entry in which c and other differ, or returns "".
+func (c storeChecksums) firstDifference(other storeChecksums) string {
+	for _, entries := range []storeChecksums{c, other} {
+		for _, name := range slices.Sorted(maps.Keys(entries)) {
+			a, inC := c[name]
+			b, inOther := other[name]
+			if a != b || inC != inOther {
+				return name
+			}
+		}
+	}
+	return ""
+}
+
 // checksumStores identifies the variables and hyperparameters of the declared stores, except for the variables that
 // GoMLX sets anew in each run or evaluation.
-func (s *state) checksumStores() (sum uint64, err error) {
+func (s *state) checksumStores() (storeChecksums, error) {
+	sums := storeChecksums{}
 	for i, store := range s.stores {
-		sum += combine(uint64(i), hash(reflect.ValueOf(hyperparametersOf(store))))
+		for path, value := range hyperparametersOf(store) {
+			sums[fmt.Sprintf("hyperparameter %s of store %d", path, i+1)] = hash(reflect.ValueOf(value))
+		}
 
 		for v := range store.IterVariables() {
 			if !v.HasValue() || isAuxiliary(v.Path()) || v.Path() == lastStepPath {
 				continue
 			}
 
-			t, err := variable{Variable: v, name: storePrefix(i) + v.Path()}.tensor()
+			t, err := variable{Variable: v, name: v.Path()}.tensor()
 			if err != nil {
-				return 0, err
+				return nil, err
 			}
-			sum += combine(hashBytes([]byte(t.String())), hashBytes(t.Data))
+			sums[fmt.Sprintf("variable %s of store %d", v.Path(), i+1)] = combine(hashBytes([]byte(t.String())), hashBytes(t.Data))
 		}
 	}
-	return sum, nil
+	return sums, nil
 }
 
 // hyperparametersOf returns the hyperparameters of store that are part of the state. They are limited to the
