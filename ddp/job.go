@@ -140,8 +140,6 @@ type Job struct {
 	step          int
 	startedAt     int          // step at the latest Next
 	shard, shards int          // rank and size when the step's samples were divided
-	stepRead      atomic.Bool  // the program has called Step since then
-	sampled       bool         // it has called Sampler.Shard since then
 	usedShards    int          // shards at the latest call of Shard in this step, or 0
 	samplers      []samplerKey // used since the latest call began
 	origin        origin
@@ -323,15 +321,7 @@ func (j *Job) Fence() uint64 {
 }
 
 // Step returns the number of completed steps. Each successful step of a [Reducer] adds one.
-func (j *Job) Step() int {
-	j.stepRead.Store(true)
-	return j.step
-}
-
-// FollowsStep reports whether the program has called both [Job.Step] and [Sampler.Shard] since the result of
-// [Job.Shard] could last change. A loop that does so in each iteration takes its place from the job, so it computes
-// a batch again if the step does not advance. FollowsStep is for adapters that handle [ErrRepeat] for the program.
-func (j *Job) FollowsStep() bool { return j.stepRead.Load() && j.sampled }
+func (j *Job) Step() int { return j.step }
 
 // EndStep adds one to [Job.Step], for programs and adapters that run their steps with [Job.Do] or [Job.Exchange]
 // instead of a [Reducer].
@@ -384,8 +374,6 @@ func (j *Job) Shard(n int) (first, end int) {
 // divideSamples makes Shard divide batches among the current ranks.
 func (j *Job) divideSamples() {
 	j.shard, j.shards = j.rank, j.size
-	j.stepRead.Store(false)
-	j.sampled = false
 }
 
 // partition divides n items into nearly equal parts and returns the bounds of one.

@@ -59,7 +59,6 @@ func (s *Sampler) Shard(job *Job) []int {
 		job.samplers = append(job.samplers, key)
 	}
 
-	job.sampled = true
 	first, end := job.Shard(s.sizeOf(job.step))
 	return s.part(job.step, first, end)
 }

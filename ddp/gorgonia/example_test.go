@@ -88,9 +88,11 @@ func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) (
 		}
 
 		solver.Samples = len(shard)
-		if err := solver.Step(gg.NodesToValueGrads(m.weights)); errors.Is(err, ddp.ErrStopped) {
+		switch err := solver.Step(gg.NodesToValueGrads(m.weights)); {
+		case errors.Is(err, ddp.ErrRepeat): // a rank has failed, and job.Step() has not advanced
+		case errors.Is(err, ddp.ErrStopped):
 			return cmp.Or(solver.Checkpoint(), err)
-		} else if err != nil {
+		case err != nil:
 			return err
 		}
 	}

@@ -166,31 +166,10 @@ func lastOperationOfNext(t *testing.T) (last int) {
 	return last
 }
 
-// Rank 2 fails instead of taking its first step. The others run loops that do not follow the job's step.
-func TestLoopThatCannotRepeat(t *testing.T) {
-	type stepFunc = func() error
-	for name, test := range map[string]struct {
-		loop func(*ddp.Job, stepFunc) error
-		want error
-	}{
-		"own counter": {want: ddp.ErrRepeat, loop: func(_ *ddp.Job, step stepFunc) error { return step() }},
-		"leader prints the step": {want: ddp.ErrRepeat, loop: func(job *ddp.Job, step stepFunc) error {
-			if job.IsLeader() {
-				t.Log(job.Step())
-			}
-			return step()
-		}},
-		"counter starts at the step": {want: allreduce.ErrInvalid, loop: func(job *ddp.Job, step stepFunc) (err error) {
-			for i := job.Step(); i < 2 && err == nil; i++ {
-				err = step()
-			}
-			return err
-		}},
-		"loop ends": {want: allreduce.ErrInvalid, loop: func(job *ddp.Job, step stepFunc) error {
-			t.Log(job.Step())
-			return step()
-		}},
-	} {
+// Rank 2 fails instead of taking its first step. The others read the job's step and use a sampler, which says nothing
+// about whether their loop will repeat the step.
+func TestStepWithoutUpdate(t *testing.T) {
+	for _, repeats := range []bool{false, true} {
 		newCluster(t).Run(3, inJob(func(job *ddp.Job) {
 			sampler, err := ddp.NewSampler(100, 6, 1)
 			require.NoError(t, err)
@@ -207,14 +186,41 @@ func TestLoopThatCannotRepeat(t *testing.T) {
 				return
 			}
 
-			err = test.loop(job, func() error {
+			step := func() error {
+				assert.Zero(t, job.Step())
 				solver.Samples = len(sampler.Shard(job))
 				return n.train(solver, 1)
-			})
-			err = errors.Join(err, solver.Close())
-			assert.ErrorIs(t, err, test.want, name)
-			assert.ErrorContains(t, err, "end the loop by Job.Step", name)
-			assert.Equal(t, before, n.values(), name)
+			}
+			assert.ErrorIs(t, step(), ddp.ErrRepeat)
+			assert.Equal(t, before, n.values())
+			if !repeats {
+				assert.ErrorIs(t, solver.Close(), allreduce.ErrInvalid)
+				return
+			}
+
+			assert.NoError(t, step())
+			assert.NotEqual(t, before, n.values())
+			assert.NoError(t, solver.Close())
+		}))
+	}
+}
+
+// A restart would skip the change if it were at the end of the loop's body.
+func TestChangeAfterCheckpoint(t *testing.T) {
+	dir := t.TempDir()
+	for range 2 { // the second launch must not get any further
+		newCluster(t).Run(2, inJob(func(job *ddp.Job) {
+			n := newNetwork(t, 0, 2, 0)
+			solver, err := gorgonia.ResumeSolver[float64](t.Context(), job, dir, nil, gg.NewVanillaSolver(), n.weights)
+			require.NoError(t, err)
+			defer solver.Close()
+			assert.Zero(t, job.Step())
+
+			require.NoError(t, errors.Join(n.train(solver, 1), solver.Checkpoint()))
+			n.weights[0].Value().Data().([]float64)[0]++
+			err = n.train(solver, 1)
+			assert.ErrorIs(t, err, allreduce.ErrInvalid)
+			assert.ErrorContains(t, err, "in the Step method of the inner solver")
 		}))
 	}
 }

@@ -8,15 +8,17 @@
 //		shard := sampler.Shard(job)
 //		// Run the machine on the shard, in pieces that are padded to the graph's size and masked.
 //		solver.Samples = len(shard)
-//		err = solver.Step(gg.NodesToValueGrads(weights))
+//		if err := solver.Step(gg.NodesToValueGrads(weights)); err != nil && !errors.Is(err, ddp.ErrRepeat) {
+//			return err
+//		}
 //	}
 //	err = solver.Checkpoint()
 //
 // Here gg is gorgonia.org/gorgonia. The example is the complete program. Gorgonia has no hook in the
 // backward pass, so communication starts after it. Only values in host memory are supported.
 //
-// If a rank fails during a step, the job stays at that step, so the loop computes the same batch again on the
-// remaining ranks. See [Solver.Step].
+// If a rank fails during a step, [Solver.Step] returns [ddp.ErrRepeat]. The job stays at that step, so the loop above
+// computes the same batch again on the remaining ranks.
 //
 // Under a scheduler such as "ringsim deploy", the solver reports the step and the cost; see
 // [ddp.Job.ReportLoss]. If a step runs the machine several times, that is the cost of the last run only.
@@ -53,7 +55,7 @@ type Solver[T ddp.Float] struct {
 	reducer *ddp.Reducer[T]
 	cost    func() *gg.Node // calls findCost once; the graph may be incomplete until the first Step
 
-	repeating bool // the latest Step has returned nil without an update, and relies on the loop to repeat it
+	repeating bool // the latest Step has returned ErrRepeat
 }
 
 // NewSolver synchronizes the weights, whose values must have the element type T, and starts the first
@@ -170,34 +172,35 @@ func hasPrivateState(solver gg.Solver) bool {
 // weights passed to NewSolver, in the same order. If the error is [ddp.ErrStopped] or [ddp.ErrLeft], the
 // update has taken effect. If no rank has samples, the gradients are zero.
 //
-// If a rank has failed and its samples are missing, Step only clears the gradients. The weights and [ddp.Job.Step]
-// stay as they are, and the program must compute the same batch again, with its new shard:
+// If a rank has failed and its samples are missing, Step only clears the gradients, and returns [ddp.ErrRepeat] on all
+// ranks. The weights and [ddp.Job.Step] stay as they are. The program must compute the same batch again, with its new
+// shard, and call Step again.
 //
-//   - A loop that calls both Job.Step and [ddp.Sampler.Shard] in each iteration does so by itself, and Step returns
-//     nil. Such a loop must end by Job.Step and derive its schedules from it, and not from a count of its iterations.
-//   - For any other loop, Step returns [ddp.ErrRepeat] on all ranks. The solver remains usable.
+// Step returns [allreduce.ErrInvalid] if the weights or the state of the inner solver have changed since
+// [Solver.Checkpoint]; see [ddp.Job.VerifyCheckpoint].
 func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	gradients, err := gradientsOf[T](s.state.weights, model)
 	if err != nil {
 		return err
 	}
 
-	followsStep := s.job.FollowsStep()
-	if s.repeating && !followsStep {
-		s.job.Abort(errNotRepeated)
-		return errNotRepeated
-	}
-	s.repeating = false
-
 	s.reducer.Begin(s.ctx, s.Samples)
 	for i, gradient := range gradients {
 		s.reducer.Ready(i, gradient)
 	}
 	_, err = s.reducer.Wait()
-	if errors.Is(err, ddp.ErrRepeat) {
-		return s.prepareRepetition(gradients, followsStep)
+	s.repeating = errors.Is(err, ddp.ErrRepeat)
+	if s.repeating {
+		return s.prepareRepetition(gradients)
 	}
 	if err != nil {
+		return err
+	}
+
+	// This comes after the reduction, because a recovery before it would invalidate the program's shard.
+	if err := s.job.VerifyCheckpoint(s.ctx, &s.state); errors.Is(err, allreduce.ErrInvalid) {
+		return fmt.Errorf("%w; with Gorgonia, make the change in the Step method of the inner solver", err)
+	} else if err != nil {
 		return err
 	}
 
@@ -212,53 +215,18 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	return s.job.Next(s.ctx, &s.state)
 }
 
-const loopAdvice = "end the loop by Job.Step, and select the samples with Sampler.Shard"
-
-var errNotRepeated = fmt.Errorf("ddp/gorgonia: %w: the program has not repeated the step during which a rank failed; %s",
-	allreduce.ErrInvalid, loopAdvice)
-
-// prepareRepetition ends a Step that lacks samples. followsStep is the result of [ddp.Job.FollowsStep] for that step.
+// prepareRepetition ends a Step that lacks samples.
 //
 // Gorgonia calls a solver only after the backward pass, so the adapter cannot use Reducer.Run. It does not
 // complete the step without the missing samples either, because the model would then depend on when ranks
 // fail.
-//
-// followsStep is also true for a loop that counts its own iterations, if every rank reads Job.Step in each of
-// them. Such a loop skips no batch, but ends one step early.
-func (s *Solver[T]) prepareRepetition(gradients [][]T, followsStep bool) error {
+func (s *Solver[T]) prepareRepetition(gradients [][]T) error {
 	// The machine adds to the gradients, and it is the inner solver that normally clears them.
 	for _, gradient := range gradients {
 		mem.Clear(gradient)
 	}
-
-	// The ranks must decide alike, although one of them may have called Job.Step only to print it.
-	var own ddp.Note
-	if followsStep {
-		own[0] = 1
-	}
-	allFollow := false
-	err := s.job.Exchange(s.ctx, own, func(r ddp.Round) error {
-		allFollow = true
-		for rank := range r.Group().Size() {
-			allFollow = allFollow && r.Note(rank)[0] == 1
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	if !allFollow {
-		return fmt.Errorf("ddp/gorgonia: %w; compute the same batch again with the new shards or, to repeat it without "+
-			"this error, %s", ddp.ErrRepeat, loopAdvice)
-	}
-
-	if s.job.Rank() == 0 {
-		s.job.Logger().Warn("a rank has failed, so the loop computes this step again; a loop that counts its own iterations " +
-			"instead of ending by Job.Step ends one step early")
-	}
-	s.repeating = true
-	return nil
+	return fmt.Errorf("ddp/gorgonia: step %d: %w; compute the same batch again with the new shards; "+
+		"a loop that ends by Job.Step only has to continue after ddp.ErrRepeat", s.job.Step(), ddp.ErrRepeat)
 }
 
 // Checkpoint writes the weights, the inner solver's state and the job's step to the directory of
@@ -288,6 +256,9 @@ func (s *Solver[T]) findCost() *gg.Node {
 	}
 	return costs[0]
 }
+
+var errNotRepeated = fmt.Errorf("ddp/gorgonia: %w: the program has not repeated the step for which it got ddp.ErrRepeat",
+	allreduce.ErrInvalid)
 
 // Close frees the solver's buffers. It returns [allreduce.ErrInvalid] if the loop has ended instead of repeating a
 // step; see [Solver.Step].
