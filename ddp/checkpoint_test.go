@@ -398,6 +398,19 @@ func TestChangeAfterCheckpoint(t *testing.T) {
 	}
 }
 
+// The checkpoint of a later job is not this job's to reject.
+func TestRejectKeepsOneFile(t *testing.T) {
+	dir := testenv.TempDir(t)
+	putCheckpoint(t, dir, checkpointID{1, 5})
+	putCheckpoint(t, dir, checkpointID{9, 10})
+	for _, id := range []checkpointID{{2, 10}, {3, 10}} {
+		putCheckpoint(t, dir, id)
+		require.NoError(t, checkpointDir(dir).reject(id, id))
+	}
+	assert.ElementsMatch(t, []string{"checkpoint-1-5.zip", "checkpoint-3-10.zip.rejected", "checkpoint-9-10.zip"},
+		slices.Collect(maps.Keys(readDir(t, dir))))
+}
+
 // A job that resumes from a checkpoint after Next takes that step again, so its changes are not lost.
 func TestStepAfterCheckpoint(t *testing.T) {
 	dir := testenv.TempDir(t)

@@ -94,8 +94,9 @@ func (d checkpointDir) create(id checkpointID, write func(*os.File) error) error
 	return syncDir(string(d))
 }
 
-// reject renames the checkpoints of one step, with the fencing numbers from first to last,
-// so that no job resumes from them. It does not delete them, because the user may prefer one to the loss of its steps.
+// reject renames the checkpoints of one step, with the fencing numbers from first to last, so that no job resumes from
+// them. It does not delete them, because the user may prefer one to the loss of its steps. It deletes those that were
+// rejected earlier, or each restart would add a file.
 func (d checkpointDir) reject(first, last checkpointID) error {
 	ids, err := d.list(completeName)
 	if err != nil {
@@ -115,6 +116,8 @@ func (d checkpointDir) reject(first, last checkpointID) error {
 			return err
 		}
 	}
+
+	_ = d.removeBefore(first, rejectedName, 0) // they only take up room
 	return nil
 }
 
