@@ -521,7 +521,8 @@ func TestIncompleteConversion(t *testing.T) {
 	})
 }
 
-// Resume cannot foresee the types in an interface, so the checksum of a step may meet unexported fields.
+// Resume cannot foresee the types in an interface, so the checksum of a step may meet unexported fields. They are an error
+// only if a copy of the state would lose their values.
 func TestDeclaredInterfaceWithUnexportedField(t *testing.T) {
 	type result struct {
 		Loss     float64
@@ -530,8 +531,14 @@ func TestDeclaredInterfaceWithUnexportedField(t *testing.T) {
 	gob.Register(result{})
 
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		var best any = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
-		assert.NoError(t, must(resumeProgram(b, options{}, &best)).iteration(span(0, 4)))
+		var best any = result{Loss: 1}
+		p := must(resumeProgram(b, options{}, &best))
+		assert.NoError(t, p.iteration(span(0, 4)))
+
+		best = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
+		err := p.iteration(span(0, 4))
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorContains(t, err, "field measured would not be copied")
 	})
 }
 

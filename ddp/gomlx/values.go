@@ -39,12 +39,78 @@ func (list values) encode() ([]encodedValue, error) {
 	encoded := make([]encodedValue, len(list))
 	for i, pointer := range list {
 		data, err := encode(pointer.Interface())
+		if err == nil {
+			err = findLoss(pointer)
+		}
 		if err != nil {
 			return nil, invalidf("declared value %d: %v", i+1, err)
 		}
 		encoded[i] = encodedValue{Type: typeOf(pointer), Data: data}
 	}
 	return encoded, nil
+}
+
+// findLoss returns an error that names a field of v which encoding/gob omits although it is not zero. Unlike
+// describeType, it looks at the current contents: at pointers, and at the values in interfaces.
+func findLoss(v reflect.Value) error {
+	if !v.IsValid() || encodesItself(v.Type()) {
+		return nil
+	}
+
+	switch v.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		return findLoss(v.Elem())
+	case reflect.Slice, reflect.Array, reflect.Map:
+		if v.Type().Elem().Kind() <= reflect.Complex128 {
+			return nil
+		}
+		for _, element := range v.Seq2() {
+			if err := findLoss(element); err != nil {
+				return err
+			}
+		}
+	case reflect.Struct:
+		for f, value := range v.Fields() {
+			switch {
+			case value.IsZero():
+			case !isCopied(f):
+				return notCopiedError(f)
+			case pointsToOmitted(value):
+				return fmt.Errorf("field %s points to a zero value, and would be nil after a restart; "+
+					"declare the value itself, and a boolean that says whether it is set", f.Name)
+			default:
+				if err := findLoss(value); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// pointsToOmitted reports whether field is a pointer to a value that encoding/gob omits from a struct.
+func pointsToOmitted(field reflect.Value) bool {
+	target := field
+	for target.Kind() == reflect.Pointer && !target.IsNil() {
+		target = target.Elem()
+	}
+
+	switch kind := target.Kind(); {
+	case field.Kind() != reflect.Pointer || kind == reflect.Struct || kind == reflect.Array:
+		return false
+	case kind == reflect.Slice:
+		return target.Len() == 0
+	}
+	return target.IsZero()
+}
+
+// isCopied reports whether encoding/gob copies f.
+func isCopied(f reflect.StructField) bool {
+	return f.IsExported() && f.Type.Kind() != reflect.Func && f.Type.Kind() != reflect.Chan
+}
+
+func notCopiedError(f reflect.StructField) error {
+	return fmt.Errorf("field %s would not be copied; declare only exported fields that hold data", f.Name)
 }
 
 // decode sets the values from the result of encode in another process. After an error, it has changed none.
@@ -262,8 +328,8 @@ func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, erro
 		parts = []reflect.Type{t.Key(), t.Elem()}
 	case reflect.Struct:
 		for f := range t.Fields() {
-			if kind := f.Type.Kind(); !f.IsExported() || kind == reflect.Func || kind == reflect.Chan {
-				return "", fmt.Errorf("field %s would not be copied; declare only exported fields that hold data", f.Name)
+			if !isCopied(f) {
+				return "", notCopiedError(f)
 			}
 			names = append(names, f.Name+" ")
 			parts = append(parts, f.Type)

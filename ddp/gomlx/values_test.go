@@ -1,6 +1,7 @@
 package gomlx
 
 import (
+	"encoding/gob"
 	"math"
 	"math/big"
 	"reflect"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 type (
@@ -108,6 +111,33 @@ func TestValuesThatCannotBeDeclared(t *testing.T) {
 	} {
 		assert.ErrorContains(t, checkValue(pointer), message)
 	}
+}
+
+// encoding/gob would accept these values, and deliver others.
+func TestValuesThatWouldLoseData(t *testing.T) {
+	type best struct {
+		Loss   *float64
+		Scores *scores
+		Extra  any
+	}
+	type private struct{ Shown, hidden int }
+	gob.Register(private{})
+
+	for message, value := range map[string]any{
+		"field Loss points to a zero value": []best{{Loss: new(0.0)}},
+		"field hidden would not be copied":  best{Extra: private{hidden: 1}},
+	} {
+		_, err := declare(value).encode()
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorContains(t, err, message)
+	}
+
+	whole := best{Loss: new(0.5), Scores: new(scores), Extra: private{Shown: 1}}
+	encoded, err := declare(whole).encode()
+	require.NoError(t, err)
+	target := declare(best{})
+	require.NoError(t, target.decode(encoded))
+	assert.Equal(t, &whole, target[0].Interface())
 }
 
 func BenchmarkChecksum(b *testing.B) {
