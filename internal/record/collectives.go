@@ -92,6 +92,8 @@ const (
 	// digestFactor multiplies the digest before each call is added. It is odd, because an even factor would
 	// eventually shift the earlier calls out of the 64 bits.
 	digestFactor = 0x9e3779b97f4a7c15
+	// inverseDigestFactor times digestFactor is 1 modulo 2⁶⁴.
+	inverseDigestFactor = 0xf1de83e19937733d
 	// minTimedWithinHost is the size in bytes from which a collective within a host is always timed. It is
 	// larger than MinTimed, because in shared memory a call of MinTimed bytes takes less than a microsecond.
 	minTimedWithinHost = 128 << 10
@@ -317,3 +319,21 @@ func (l *Log) Idles(seq uint64) bool {
 // Digest returns a hash of the fingerprints of all collectives so far, by which ranks can check that they
 // have made the same calls. The caller holds the lock under which collectives run.
 func (l *Log) Digest() uint64 { return l.collectives.digest }
+
+// Digests returns Digest, followed by its values before each of at most n latest collectives, newest first. Keeping them
+// would cost a store in every collective, so Digests undoes the steps of Begin instead. The caller holds the same lock.
+func (l *Log) Digests(n int) []uint64 {
+	digest := l.Digest()
+	digests := []uint64{digest}
+	for call := l.Call(l.Begun()); call != nil && len(digests) <= n; call = l.Call(call.Seq - 1) {
+		invariant := *call
+		invariant.Seq = 0
+		invariant.Bytes = 0
+		invariant.CountsHash = 0
+
+		digest -= wire.HashLengths(invariant.Hash(), call.Bytes, call.CountsHash)
+		digest *= inverseDigestFactor
+		digests = append(digests, digest)
+	}
+	return digests
+}

@@ -18,14 +18,7 @@ const maxLead = 2*record.RingSize - 12
 // during the call.
 func (b *blamer) History() membership.History {
 	h := b.RecentHistory()
-	h.Digests = []uint64{b.ops.Digest()}
-	for seq := h.Begun; seq > 0 && len(h.Digests) <= maxLead; seq-- {
-		call := b.ops.Call(seq)
-		if call == nil { // queued calls have taken its entry
-			break
-		}
-		h.Digests = append(h.Digests, digestBefore(h.Digests[len(h.Digests)-1], *call))
-	}
+	h.Digests = b.ops.Digests(maxLead)
 	return h
 }
 
@@ -40,28 +33,6 @@ func (b *blamer) RecentHistory() membership.History {
 		h.Calls = append(h.Calls, string(encoded[:]))
 	}
 	return h
-}
-
-// digestBefore returns what record.Log.Digest was before call began, if it is digest afterward. To keep a store out of
-// every collective, the log holds only the latest digest. This function therefore undoes the step of record.Log.Begin,
-// with the hash that package planner gives to a call. TestShrinkAcceptsRanksThatAreAhead in package allreduce fails if
-// either changes.
-func digestBefore(digest uint64, call wire.Fingerprint) uint64 {
-	const (
-		inverseFactor = 0xf1de83e19937733d // times the log's factor, it is 1 modulo 2⁶⁴
-		fnvPrime      = 0x100000001b3
-	)
-
-	lengths := []uint64{call.Bytes, uint64(call.CountsHash)}
-	call.Seq = 0
-	call.Bytes = 0
-	call.CountsHash = 0
-	hash := call.Hash()
-	for _, length := range lengths {
-		hash = (hash ^ length) * fnvPrime
-		hash ^= hash >> 32
-	}
-	return (digest - hash) * inverseFactor
 }
 
 // parseCall decodes an element of membership.History.Calls, which describes collective seq.

@@ -128,7 +128,7 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	f := &compiled.Entry.Fingerprint
 	j.Fingerprint = t.encoded
 	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
-	j.Hash = mix(mix(t.hash, f.Bytes), uint64(f.CountsHash))
+	j.Hash = wire.HashLengths(t.hash, f.Bytes, f.CountsHash)
 	compiled.Entry.Hash = j.Hash
 	return nil
 }

@@ -18,8 +18,8 @@ type LocalGroup struct {
 	// CMA is true if every rank can read every other with cross-memory attach. All ranks must agree
 	// on it.
 	CMA bool
-	// PeerTimeout limits the wait for a peer to release buffers that cannot be revoked. Zero
-	// means transport.DefaultPeerTimeout.
+	// PeerTimeout is how long a rank waits for a peer to release buffers that cannot be revoked, before it
+	// warns. Zero means transport.DefaultPeerTimeout.
 	PeerTimeout time.Duration
 	// Held, if not nil, reports whether to keep waiting for a rank because a debugger holds it.
 	Held func(rank int) bool

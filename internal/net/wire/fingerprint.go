@@ -151,3 +151,14 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 	copy(f.Op[:], b[32:])
 	return f, nil
 }
+
+// HashLengths returns the hash of a call, given the Hash of its fingerprint without the sequence number and the lengths.
+// That part rarely changes between calls, so it is hashed only once.
+func HashLengths(hash, bytes uint64, countsHash uint32) uint64 {
+	const fnvPrime = 1099511628211
+	for _, length := range [...]uint64{bytes, uint64(countsHash)} {
+		hash = (hash ^ length) * fnvPrime
+		hash ^= hash >> 32 // multiplication carries only upward, so let the high bits affect the low ones
+	}
+	return hash
+}
