@@ -49,11 +49,11 @@
 //
 // # Go values and unknown lengths
 //
-// [BroadcastValue], [GatherValue], [AllGatherValue], [SendValue] and [RecvValue] copy any value that
-// [encoding/gob] can encode, such as a struct with strings, slices and maps. [Exchange] sends each rank a slice
-// whose length only the sender knows, and needs gob only if the elements contain pointers. These calls allocate
-// their results, and have no constructor for a [Request]. If one rank cannot encode its value, the ranks that wait
-// for it get the error too, and the group remains usable.
+// [BroadcastValue], [GatherValue], [AllGatherValue], [SendValue] and [RecvValue] copy a Go value, such as a
+// struct with strings, slices and maps. It arrives whole, or the error names the field that is in the way.
+// [Exchange] sends each rank a slice whose length only the sender knows, and needs [encoding/gob] only if the
+// elements contain pointers. These calls allocate their results, and have no constructor for a [Request]. If one
+// rank cannot encode its value, the ranks that wait for it get the error too, and the group remains usable.
 //
 // # Buffers
 //
@@ -120,7 +120,8 @@
 // peer that disagrees, such as the root of a Broadcast, may get the error from a later call instead.
 // [Group.Close] compares the number of collectives and a digest of all of them, so a mismatch in the last
 // calls is reported on at least one rank. Check its error. If no earlier call has returned the mismatch, Close
-// also logs it as a warning.
+// also logs it as a warning. [Group.Recover], [Group.Shrink] and [Group.Grow] compare the collectives of the group
+// that they replace.
 //
 // A message of the wrong type or length fails its receive. One that is never received makes the Close of
 // the sender or the receiver return [ErrMismatch], and a receive from a rank that has closed returns

@@ -85,7 +85,7 @@ func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	}
 
 	connected, err := j.group.Shrink(ctx)
-	if errors.Is(err, allreduce.ErrEvicted) {
+	if errors.Is(err, allreduce.ErrEvicted) || errors.Is(err, allreduce.ErrMismatch) {
 		return fmt.Errorf("%w; %w", cause, err)
 	}
 	if err == nil { // any other error will recur in the whole group
