@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// AnySource makes a receive or probe accept messages from all ranks (MPI_ANY_SOURCE).
+	// AnySource makes a receive or probe accept messages from all ranks (MPI_ANY_SOURCE). If matching messages
+	// from several ranks have arrived, these ranks are served in turn, whichever transports they use.
 	AnySource = p2p.Any
 	// AnyTag makes a receive or probe accept messages with any tag (MPI_ANY_TAG).
 	AnyTag = p2p.Any

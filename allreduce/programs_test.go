@@ -161,8 +161,8 @@ func generateProgram(r *rand.Rand, pauses []time.Duration) *generatedProgram {
 	return p
 }
 
-// generate fills p, of which only the field recovers may be set, with a program of size ranks.
-func (p *generatedProgram) generate(r *rand.Rand, size int, pauses []time.Duration) {
+// begin makes p, of which only the field recovers may be set, a program of size ranks without any steps.
+func (p *generatedProgram) begin(r *rand.Rand, size int) {
 	ranks := make([]int, size)
 	for rank := range ranks {
 		ranks[rank] = rank
@@ -171,6 +171,11 @@ func (p *generatedProgram) generate(r *rand.Rand, size int, pauses []time.Durati
 	p.threads = make([][threadsPerRank][]programStep, len(ranks))
 	p.withLimit = func(ctx context.Context) context.Context { return ctx }
 	p.world = p.addGroup("world", ranks)
+}
+
+// generate is like begin, and adds random steps.
+func (p *generatedProgram) generate(r *rand.Rand, size int, pauses []time.Duration) {
+	p.begin(r, size)
 
 	const maxSteps = 60
 	firstClose := r.IntN(maxSteps / 2)
@@ -188,6 +193,8 @@ func (p *generatedProgram) generate(r *rand.Rand, size int, pauses []time.Durati
 			p.addCollective(m.group)
 		case n < 50 && complete:
 			p.addSplit(m.group)
+		case n >= 85 && n < 90 && !p.recovers: // a pool has no deadlines
+			p.addPool(m, peers, 0)
 		case n < 90:
 			p.addMessage(m, oneOf(r, peers))
 		default:

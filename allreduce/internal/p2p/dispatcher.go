@@ -126,6 +126,7 @@ func (d *dispatcher) step() (progressed bool) {
 	// perhaps by exiting, thus cannot keep the peer from getting that answer.
 	checkOrphans := d.departures.takeOrphanCheck()
 
+	d.matcher.openRound()
 	d.ops.pollCopies()
 	d.retryDeferred()
 
@@ -137,6 +138,7 @@ func (d *dispatcher) step() (progressed bool) {
 		}
 	}
 	d.ops.setError(postErr)
+	d.matcher.closeRound()
 
 	if checkOrphans {
 		d.departures.failOrphans()

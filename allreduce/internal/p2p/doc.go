@@ -57,7 +57,7 @@
 // waits for its own transfer or, if there is none, a background goroutine that [progress.Set] starts. No
 // goroutine polls all the time, because it would use CPU time even while the rank has nothing to do. poller.go
 // has the rules and an example. The poller reads from a peer only while it expects something from that peer
-// (incoming.go).
+// (incoming.go). For a receive from any source, it reads from all peers in turn (turns.go).
 //
 // # Terms
 //

@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -193,6 +194,7 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 
 // doQueued implements Do for messages that cannot skip the queues.
 func (e *Engine) doQueued(ctx context.Context, messages []Message) (Status, error) {
+	e.lineUpSenders(messages)
 	b := e.beginBlocking(ctx)
 	defer e.freeBlocking.put(b)
 
@@ -230,9 +232,15 @@ func (e *Engine) Start(ctx context.Context, t *Transfer, o *progress.Operation, 
 
 	e.starts++
 	e.poller.callsAtStart = e.poller.calls
+	e.lineUpSenders(messages)
 	e.begin(ctx, t, o, r)
 	e.submit(t, messages)
-	if !o.Complete() && e.poller.ownsTransports() {
+
+	switch {
+	case o.Complete() || !e.poller.ownsTransports():
+	case slices.ContainsFunc(messages, func(m Message) bool { return m.Peer == Any }):
+		e.dispatcher.step() // post alone would read only the lanes, and without a round
+	default:
 		e.ops.setError(e.dispatcher.post()) // so that a peer's NIC can deliver while the caller computes
 	}
 	e.WatchContext(o, ctx.Done())
@@ -245,12 +253,15 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	defer e.Unlock()
 
 	e.poller.calls++
+	probe := []Message{{Kind: poll, Peer: source, Tag: tag}}
+	e.lineUpSenders(probe)
+
 	b := e.freeBlocking.get()
 	defer e.freeBlocking.put(b)
 
 	t := &b.Transfer
 	e.begin(context.Background(), t, &b.op, progress.Resources{})
-	e.submit(t, []Message{{Kind: poll, Peer: source, Tag: tag}})
+	e.submit(t, probe)
 	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {

@@ -15,7 +15,7 @@ func (d *dispatcher) addReceive(o *op) {
 	case o.isProbe():
 		d.completeProbe(o, m)
 	default:
-		d.matcher.remove(m)
+		d.matcher.take(m)
 		d.ops.setError(d.take(o, m))
 	}
 }

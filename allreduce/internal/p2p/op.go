@@ -69,6 +69,7 @@ type op struct {
 	transfer *Transfer
 	peer     *peer  // nil for an unmatched receive from any source
 	id       uint64 // increases in the order of creation
+	turn     uint64 // the place of a stored message in the line of turns.go
 	start    observe.Time
 	stall    observe.Stall
 	answered observe.Time // when a long message became underway; 0 for an eager one

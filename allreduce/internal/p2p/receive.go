@@ -81,6 +81,7 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 		r.op.unflushed = true
 	}
 	d.peers.countActivity(p)
+	p.inbox.noteInput()
 	d.ops.release(r.op)
 	return nil
 }
@@ -115,6 +116,7 @@ func (d *dispatcher) handlePacket(p *peer, packets []byte) error {
 	}
 
 	d.noteReceived(p, &h)
+	p.inbox.noteInput()
 	return nil
 }
 
@@ -134,6 +136,7 @@ func (d *dispatcher) noteReceived(p *peer, h *header) {
 // handleMessage passes a new message to the receive that waits for it, or else stores it.
 func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	p.arrived++
+	p.inbox.noteArrival(h.tag)
 	p.credit.used += uint32(h.charge())
 
 	// If the WaitEvent of r has not completed, its buffer must not be written yet. The message is then stored
