@@ -7,6 +7,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/sys/racesync"
 )
 
 // entersyscallblock is what syscall.Syscall does before a call, except that it hands the P to another
@@ -14,7 +16,8 @@ import (
 // go.dev/issue/67401.
 //
 // Both must be called from the same function. Between them, the goroutine has no P and its stack must
-// not grow, so it may call only syscall.RawSyscall6, and must not be instrumented.
+// not grow, so it may call only syscall.RawSyscall6, and must not be instrumented. Package
+// racesync makes the counters of coverage harmless.
 //
 //go:linkname entersyscallblock runtime.entersyscallblock
 func entersyscallblock()
@@ -36,10 +39,12 @@ func futexWait(w *uint32, expected uint32, limit *unix.Timespec, handOff bool) (
 		return errno
 	}
 
+	racesync.Disable()
 	entersyscallblock()
 	_, _, errno = syscall.RawSyscall6(unix.SYS_FUTEX,
 		uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(limit)), 0, 0)
 	exitsyscall()
+	racesync.Enable()
 	return errno
 }
 
@@ -54,10 +59,12 @@ func ppoll(fds []unix.PollFd, limit *unix.Timespec, handOff bool) (ready int, er
 		return int(n), errno
 	}
 
+	racesync.Disable()
 	entersyscallblock()
 	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
 		uintptr(unsafe.Pointer(first)), uintptr(len(fds)), uintptr(unsafe.Pointer(limit)), 0, 0, 0)
 	exitsyscall()
+	racesync.Enable()
 	return int(n), errno
 }
 

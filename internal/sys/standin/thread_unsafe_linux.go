@@ -8,11 +8,14 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/sys/racesync"
 )
 
 // Go keeps this pair for other modules; see go.dev/issue/67401. Both must be called from the same function. Between
 // them, the goroutine has no P and its stack must not grow. It may therefore call only syscall.RawSyscall6, must not
 // write pointers, and must not be instrumented. That also rules out package atomic, which the race detector replaces.
+// Package racesync makes the counters of coverage harmless.
 //
 //go:linkname entersyscallblock runtime.entersyscallblock
 func entersyscallblock()
@@ -111,6 +114,7 @@ func (t *thread) run() {
 		sendFlags   = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
 	)
 
+	racesync.Disable()
 	entersyscallblock()
 	for t.stopping == 0 {
 		_, _, errno := syscall.RawSyscall6(unix.SYS_READ, uintptr(t.timer), discard, discardSize, 0, 0, 0)
@@ -152,5 +156,6 @@ func (t *thread) run() {
 		t.sweeps++
 	}
 	exitsyscall()
+	racesync.Enable()
 	runtime.KeepAlive(t)
 }
