@@ -5,6 +5,10 @@ package calibration
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
@@ -47,8 +51,7 @@ func Load(path string) (*Profile, error) {
 	return Parse(data)
 }
 
-// Parse decodes and validates the JSON form of a Profile. It rejects unknown keys, because a misspelled cost would
-// count as zero.
+// Parse decodes and validates the JSON form of a Profile. It rejects unknown keys and missing costs.
 func Parse(b []byte) (*Profile, error) {
 	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("profile", b, tuner.ProfileVersion); err != nil {
@@ -56,16 +59,40 @@ func Parse(b []byte) (*Profile, error) {
 	}
 
 	var p Profile
+	costs := costsOf(&p.Costs)
+	for _, cost := range costs {
+		*cost = missing
+	}
 	if err := input.DecodeJSON(b, &p); err != nil {
 		return nil, fmt.Errorf("not a profile that this release's arbench tune writes: %w", err)
 	}
 	p.Version = tuner.ProfileVersion
+
+	maps.DeleteFunc(costs, func(_ string, cost *int64) bool { return *cost != missing })
+	if len(costs) > 0 {
+		keys := strings.Join(slices.Sorted(maps.Keys(costs)), ", ")
+		return nil, fmt.Errorf("parse profile: the file lacks %s; add each, or create a profile with arbench tune", keys)
+	}
 
 	empty := Profile{Costs: Costs{Version: p.Version, Name: p.Name}}
 	if p == empty {
 		return nil, errors.New("parse profile: the file has no costs; create a profile with arbench tune")
 	}
 	return &p, p.Validate()
+}
+
+// missing stands for a cost whose key is absent or null, because decoding leaves such a field as it is.
+const missing = math.MinInt64
+
+// costsOf returns the costs in c by their keys.
+func costsOf(c *Costs) map[string]*int64 {
+	costs := map[string]*int64{"reduce_ps_per_byte": &c.ReducePSPerByte}
+	for key, link := range map[string]*tuner.Link{"shared": &c.Shared, "loopback": &c.Loopback, "network": &c.Network} {
+		costs[key+".latency_ns"] = &link.LatencyNS
+		costs[key+".message_ns"] = &link.MessageNS
+		costs[key+".ps_per_byte"] = &link.PSPerByte
+	}
+	return costs
 }
 
 // DistanceOf returns how far apart ranks with the given locations are. An unknown location is "".

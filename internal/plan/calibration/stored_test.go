@@ -40,3 +40,19 @@ func TestMisspelledCost(t *testing.T) {
 func TestResavedProfile(t *testing.T) {
 	resave.Check(t, string(storedtest.Read(t, "profile-1.json")), calibration.Parse)
 }
+
+func TestMissingCost(t *testing.T) {
+	stored := storedtest.Read(t, "profile-1.json")
+	for key, edit := range map[string][2]string{
+		"shared.latency_ns":   {`"latency_ns": 140,`, ""},
+		"loopback.message_ns": {"1100", "null"},
+		"network.ps_per_byte": {",\n  \"ps_per_byte\": 330", ""},
+		"reduce_ps_per_byte":  {",\n \"reduce_ps_per_byte\": 37", ""},
+	} {
+		_, err := calibration.Parse(storedtest.Edit(t, stored, edit[0], edit[1]))
+		assert.ErrorContains(t, err, "lacks "+key+";")
+	}
+
+	_, err := calibration.Parse(storedtest.Edit(t, stored, "1100", "0"))
+	assert.NoError(t, err)
+}

@@ -82,7 +82,11 @@ func start(t *testing.T) *cluster {
 }
 
 // linkCosts is a profile, without which hints have no waiting times.
-const linkCosts = `{"version": 1, "cores": 1, "topology": {"version": 1, "nodes": [{"name": "n1", "location": "leafA"}],
+const linkCosts = `{"version": 1, "cores": 1, "reduce_ps_per_byte": 40,
+	"shared": {"latency_ns": 150, "message_ns": 50, "ps_per_byte": 40},
+	"loopback": {"latency_ns": 1500, "message_ns": 1200, "ps_per_byte": 100},
+	"network": {"latency_ns": 15000, "message_ns": 2500, "ps_per_byte": 800},
+	"topology": {"version": 1, "nodes": [{"name": "n1", "location": "leafA"}],
 	"levels": [{"name": "node", "gb_per_s": 10}, {"name": "rack", "gb_per_s": 1.25}, {"name": "cluster", "gb_per_s": 0.625}]}}`
 
 // hintedScript returns the path of a batch script that runs the test binary, as patched by ringo hint.
