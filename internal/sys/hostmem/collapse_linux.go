@@ -1,6 +1,12 @@
 package hostmem
 
-import "golang.org/x/sys/unix"
+import (
+	"bytes"
+	"io/fs"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
 
 // collapse synchronously creates a huge page at an aligned address and reports whether it succeeded.
 func collapse(address uintptr) bool {
@@ -11,6 +17,21 @@ func collapse(address uintptr) bool {
 		return false
 	}
 
+	// Unlike other requests for huge pages, MADV_COLLAPSE overrides the administrator's setting.
+	if forbidsHugePages(os.DirFS("/sys/kernel/mm/transparent_hugepage")) {
+		return false
+	}
+
 	_, _, errno := unix.Syscall(unix.SYS_MADVISE, address, HugePageSize, unix.MADV_COLLAPSE)
 	return errno == 0
+}
+
+// forbidsHugePages reports whether the kernel's settings say "never", either for all sizes or for HugePageSize.
+func forbidsHugePages(settings fs.FS) bool {
+	for _, name := range []string{"enabled", "hugepages-2048kB/enabled"} {
+		if text, _ := fs.ReadFile(settings, name); bytes.Contains(text, []byte("[never]")) {
+			return true
+		}
+	}
+	return false
 }
