@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/input"
 )
@@ -81,10 +82,29 @@ func verifyChain(chain []*x509.Certificate, authorities *x509.CertPool) error {
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		options.KeyUsages = []x509.ExtKeyUsage{usage}
 		if _, err := chain[0].Verify(options); err != nil {
-			return fmt.Errorf("%w: %q: %w; issue a new one from RINGO_TLS_CA", ErrCertificate, chain[0].Subject, err)
+			return fmt.Errorf("%w: %q: %w; %s", ErrCertificate, chain[0].Subject, err, adviceFor(err, chain))
 		}
 	}
 	return nil
+}
+
+// adviceFor returns what to do about err, the result of verifying chain.
+func adviceFor(err error, chain []*x509.Certificate) string {
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return fmt.Sprintf("if its issuer %q is an intermediate authority, append that certificate to RINGO_TLS_CERT; "+
+			"otherwise add the issuer to RINGO_TLS_CA, or issue a new one from RINGO_TLS_CA", chain[len(chain)-1].Issuer)
+	}
+
+	invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+	switch {
+	case ok && invalid.Reason == x509.IncompatibleUsage:
+		return "issue one whose extended key usage has both serverAuth and clientAuth, from an authority that permits both"
+	case ok && invalid.Reason == x509.Expired && time.Now().Before(invalid.Cert.NotBefore):
+		return "check the clocks of this host and of the issuer"
+	case ok && !invalid.Cert.Equal(chain[0]):
+		return fmt.Sprintf("replace the certificate of its authority %q", invalid.Cert.Subject)
+	}
+	return "issue a new one from RINGO_TLS_CA"
 }
 
 // tlsConfig returns the configuration for either side.
