@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 )
 
@@ -55,7 +56,7 @@ func (l Launch) CheckSharedStore() error {
 func (e environment) autoLocalRank() (int, error) {
 	// CUDA's variable selects among the GPUs that the container runtime's variable has made visible.
 	for _, name := range []string{"CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"} {
-		if namesOneGPU(e.get(name)) {
+		if oneGPU.MatchString(strings.TrimSpace(e.get(name))) {
 			return 0, nil
 		}
 	}
@@ -64,8 +65,7 @@ func (e environment) autoLocalRank() (int, error) {
 		"or select the GPU after Join with Group.LocalRank")
 }
 
-// namesOneGPU reports whether devices, a list of indexes or UUIDs, has a single element. The container runtime
-// sets its variable to "void" if it has been told of the GPUs in another way.
-func namesOneGPU(devices string) bool {
-	return devices != "" && devices != "all" && devices != "void" && !strings.Contains(devices, ",")
-}
+// oneGPU matches a list of devices that names a single GPU by its index or UUID. That may follow a kind of the
+// Container Device Interface, as in "nvidia.com/gpu=0". Other values without a comma, such as "all", "void",
+// "nvidia.com/gpu=all" or a directory, say nothing about the number of GPUs.
+var oneGPU = regexp.MustCompile(`^([\w.-]+/[\w.-]+=)?((gpu|mig|-)?\d+(:\d+)?|(GPU|MIG)-[\w/-]+)$`)

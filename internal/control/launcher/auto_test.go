@@ -39,6 +39,9 @@ func TestAutoRankErrors(t *testing.T) {
 func TestLocalRankOfWorker(t *testing.T) {
 	for variables, want := range map[string]int{
 		"RINGO_LOCAL_RANK=1 RINGO_LOCAL_WORLD_SIZE=2":       1,
+		"NVIDIA_VISIBLE_DEVICES=nvidia.com/gpu=1":           0,
+		"NVIDIA_VISIBLE_DEVICES=nvidia.com/gpu=GPU-5ebe":    0,
+		"CUDA_VISIBLE_DEVICES=MIG-GPU-5ebe/1/0":             0,
 		"NVIDIA_VISIBLE_DEVICES=GPU-5ebe":                   0,
 		"NVIDIA_VISIBLE_DEVICES=all CUDA_VISIBLE_DEVICES=3": 0,
 	} {
@@ -47,7 +50,10 @@ func TestLocalRankOfWorker(t *testing.T) {
 		assert.Equal(t, want, got, variables)
 	}
 
-	for _, variables := range []string{"", "NVIDIA_VISIBLE_DEVICES=all", "CUDA_VISIBLE_DEVICES=0,1"} {
+	for _, variables := range []string{
+		"", "NVIDIA_VISIBLE_DEVICES=all", "CUDA_VISIBLE_DEVICES=0,1", "NVIDIA_VISIBLE_DEVICES=nvidia.com/gpu=all",
+		"NVIDIA_VISIBLE_DEVICES=none", "NVIDIA_VISIBLE_DEVICES=/var/run/nvidia-container-devices",
+	} {
 		_, err := LocalRank(environ(worker + variables).get)
 		assert.ErrorContains(t, err, "Group.LocalRank", variables)
 	}
