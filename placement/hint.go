@@ -296,7 +296,7 @@ func ParseHint(b []byte) (*Hint, error) {
 		Hint
 		Levels []storedPreference `json:"levels"`
 	}
-	if err := json.Unmarshal(b, &stored); err != nil {
+	if err := input.UnmarshalJSON(b, &stored); err != nil {
 		return nil, fmt.Errorf("placement: parse hint: %w", err)
 	}
 	h := &stored.Hint

@@ -134,12 +134,13 @@ var nodeSlotsEntry = regexp.MustCompile(`(\[[^]]*]|[^,\s])+`)
 // parseNodeSlots parses HOSTLIST[:SLOTS] entries separated by commas or white space.
 func parseNodeSlots(text string) ([]nodeSlots, error) {
 	var list []nodeSlots
+	var budget hostlist.Budget
 	for _, entry := range nodeSlotsEntry.FindAllString(text, -1) {
 		hosts, slots, err := cutSlots(entry)
 		if err != nil {
 			return nil, err
 		}
-		names, err := hostlist.Expand(hosts)
+		names, err := budget.Expand(hosts)
 		if err != nil {
 			return nil, err
 		}

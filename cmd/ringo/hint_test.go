@@ -71,6 +71,30 @@ func TestHint(t *testing.T) {
 	assert.Greater(t, pred.Slowdown, 1.5, "a rack of two nodes has an uplink of half a NIC")
 }
 
+func TestHintKeysInAnyCase(t *testing.T) {
+	job, topology := hintFiles(t)
+	script := filepath.Join(t.TempDir(), "train.sh")
+	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\n#SBATCH --ntasks=4\nsrun train\n"), 0o600))
+	hint := func(description string) (string, error) {
+		require.NoError(t, os.WriteFile(job, []byte(description), 0o600))
+		return hintOutput("--job", job, "--topology", topology, "--slots", "4", "--script", script, "--score", "n1:4,n3:4")
+	}
+
+	want, err := hint(`{"ranks": 8}`)
+	require.NoError(t, err)
+	got, err := hint(`{"Ranks": 8}`)
+	require.NoError(t, err)
+	assert.Equal(t, want, got)
+
+	_, err = hint(`{"Ranks": 8, "ranks": 4}`)
+	assert.ErrorContains(t, err, `"Ranks" and "ranks"`)
+}
+
+func TestHintLimitsNodeLists(t *testing.T) {
+	_, err := parseNodeSlots(strings.Repeat(strings.Repeat("n", 250)+"[1-100000],", 60))
+	assert.ErrorContains(t, err, "the host lists have more than")
+}
+
 // writeDump writes the record of one of four ranks, whose steps take 1 s on average, and returns its path.
 func writeDump(t *testing.T) string {
 	steady := observe.Interval{End: observe.Time(8 * time.Second), Calls: 8, Bytes: 8e6, AllBytes: 8e6}

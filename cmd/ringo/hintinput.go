@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ import (
 // hintJob is a job description and the file to patch, if the target has one.
 type hintJob struct {
 	*placement.Job
-	given    map[string]json.RawMessage // the fields of the description
+	given    map[string]json.RawMessage // the fields of the description, by their keys in lower case
 	measured *placement.Job             // or nil
 	manifest *jobspec.Manifest
 	script   *jobspec.Script
@@ -100,10 +101,21 @@ func (j *hintJob) parseScript(text []byte) (err error) {
 }
 
 func (j *hintJob) parseDescription(text []byte) error {
-	if err := input.DecodeJSON(text, &j.given); err != nil {
+	if err := fileversion.CheckJSON("job", text, placement.Version); err != nil {
+		return err
+	}
+
+	// Only the type Job shows which keys set the same field.
+	var fields map[string]json.RawMessage
+	if err := cmp.Or(input.DecodeJSON(text, &fields), input.DecodeJSON(text, new(placement.Job))); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
-	return fileversion.CheckJSON("job", text, placement.Version)
+
+	j.given = map[string]json.RawMessage{}
+	for key, value := range fields {
+		j.given[input.FoldKey(key)] = value
+	}
+	return nil
 }
 
 // invalidInJobName matches the characters that are replaced in the name of a Slurm job.

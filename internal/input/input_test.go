@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"testing"
 	"testing/iotest"
 
@@ -77,4 +78,26 @@ func TestDecodeJSONRejectsRepeatedKeys(t *testing.T) {
 	for _, text := range []string{`{"a": 1, "a": 1}`, `{"a": {}, "b": 1, "\u0061": 2}`, `[1, {"b": {"a": [], "a": null}}]`} {
 		assert.ErrorContains(t, DecodeJSON([]byte(text), &v), `key "a" twice`, text)
 	}
+}
+
+func TestKeysThatDifferInCase(t *testing.T) {
+	type inner struct {
+		Ranks int `json:"ranks,omitempty"`
+	}
+	type outer struct {
+		inner
+		List   []*inner
+		Labels map[string]inner
+	}
+
+	for _, decode := range []func([]byte, any) error{DecodeJSON, UnmarshalJSON} {
+		for _, object := range []string{`%s`, `{"list": [{}, %s]}`, `{"labels": {"a": %s}}`} {
+			for _, key := range []string{"Ranks", "rankſ"} {
+				text := strings.Replace(object, "%s", `{"ranks": 1, "`+key+`": 2}`, 1)
+				assert.ErrorContains(t, decode([]byte(text), new(outer)), `"ranks" and "`+key+`"`, text)
+			}
+		}
+		assert.NoError(t, decode([]byte(`{"RANKS": 1, "labels": {"a": {}, "A": {}}}`), new(outer)))
+	}
+	assert.NoError(t, UnmarshalJSON([]byte(`{"other": {"a": 1e999}, "Other": 2, "ranks": 1}`), new(outer)))
 }

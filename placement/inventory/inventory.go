@@ -255,8 +255,11 @@ func (in *contents) addDocument(doc []byte) error {
 	}
 
 	var keys struct{ Version, Items, Cluster, Metadata, Nodes json.RawMessage }
-	if err := json.Unmarshal(doc, &keys); err != nil {
+	if doc[0] != '{' {
 		return ErrUnknownFormat
+	}
+	if err := input.UnmarshalJSON(doc, &keys); err != nil {
+		return err
 	}
 	switch {
 	case keys.Items != nil:

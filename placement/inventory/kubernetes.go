@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -82,7 +83,7 @@ func (in *contents) addKubernetes(list []byte) error {
 
 	for i, item := range items {
 		var o kubeObject
-		if err := json.Unmarshal(item, &o); err != nil {
+		if err := input.UnmarshalJSON(item, &o); err != nil {
 			return fmt.Errorf("item %d (%s): %w", i+1, o.Metadata.Name, err)
 		}
 		in.kube = append(in.kube, o)

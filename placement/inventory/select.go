@@ -59,7 +59,16 @@ func (c *Cluster) fit(n *Node, d Demand, used Resources) (units int, reason stri
 			units = fit
 		}
 	}
-	return max(units, 1), ""
+	units = max(units, 1)
+
+	// Slurm gives each task a CPU, even if it requests only GPUs.
+	if cpus, known := n.Resources[CPU]; known && c.Format != Kubernetes && requests[CPU] == 0 && used[CPU] > 0 {
+		units = min(units, timesFitting(float64(max(d.Ranks, 1)), cpus-used[CPU]))
+	}
+	if units == 0 {
+		return 0, "insufficient " + CPU
+	}
+	return units, ""
 }
 
 // totalGPUsLast orders resources so that a shortage is reported under the name that the job used.

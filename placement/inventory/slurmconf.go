@@ -19,8 +19,6 @@ import (
 
 const (
 	maxNodes        = 1 << 18
-	maxNames        = 1 << 22 // in all host lists together
-	maxNameBytes    = 1 << 26 // likewise
 	maxStatement    = 1 << 21 // in bytes
 	maxIncludes     = 1 << 12
 	maxIncludeDepth = 4
@@ -64,9 +62,8 @@ type slurmConfig struct {
 	ignored     map[string]bool // see Cluster.Ignored
 	warnings    []string
 	unknownGPUs []string // the nodes whose jobs may use any of their GPUs
-	names       int      // expanded so far
-	nameBytes   int      // their total length
-	includes    int      // directives so far
+	names       hostlist.Budget
+	includes    int // directives so far
 }
 
 func newSlurmConfig() *slurmConfig {
@@ -90,17 +87,9 @@ func (s *slurmConfig) expand(list string) ([]string, error) {
 		return nil, fmt.Errorf("host list functions such as %s are not supported; use the output of scontrol show nodes", list)
 	}
 
-	names, err := hostlist.Expand(strings.Join(parts, ","))
+	names, err := s.names.Expand(strings.Join(parts, ","))
 	if len(names) > maxNodes {
 		return nil, errTooManyNodes
-	}
-
-	s.names += len(names)
-	for _, name := range names {
-		s.nameBytes += len(name)
-	}
-	if s.names > maxNames || s.nameBytes > maxNameBytes {
-		return nil, fmt.Errorf("the host lists have more than %d names, or more than %d MiB of names", maxNames, maxNameBytes>>20)
 	}
 	return names, err
 }
@@ -269,6 +258,7 @@ func (s *slurmConfig) addNodes(r record) error {
 
 	if !knowsGPUs && gpus[GPU] > 0 {
 		s.unknownGPUs = append(s.unknownGPUs, names...)
+		maps.Copy(used, gpus)
 	}
 
 	for _, name := range names {
@@ -428,7 +418,7 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	s.applyStates(c, opts.Reservation)
 	s.checkPlugin(c)
 	if len(s.unknownGPUs) > 0 {
-		c.warnf("the files do not tell which GPUs are in use on nodes with jobs, such as %s, so those GPUs count as free; "+
+		c.warnf("the files do not tell which GPUs are in use on nodes with jobs, such as %s, so all of them count as used; "+
 			"unless they are shared as shards, use the output of scontrol -d show nodes", s.unknownGPUs[0])
 	}
 

@@ -74,9 +74,15 @@ func usedResources(r record, cpus float64) (used Resources, knowsGPUs bool, err 
 		return nil, false, err
 	}
 
-	if used[CPU] == 0 && strings.HasPrefix(strings.ToUpper(r["state"]), "ALLOC") { // older releases lack AllocTRES
+	// Older releases lack AllocTRES. It also omits the CPUs that an allocated node keeps for the system.
+	state := strings.ToUpper(r["state"])
+	p := numberParser{record: r}
+	if strings.HasPrefix(state, "ALLOC") {
 		used[CPU] = cpus
+	} else if allocated := p.number("cpualloc"); allocated > used[CPU] {
+		used[CPU] = allocated
 	}
+	hasJobs := used[CPU] > 0 || strings.HasPrefix(state, "MIX")
 
 	// AllocTRES has GPUs only if the site lists them in AccountingStorageTRES, and CfgTRES then has them too.
 	gres, hasGRES := r["gresused"]
@@ -89,7 +95,7 @@ func usedResources(r record, cpus float64) (used Resources, knowsGPUs bool, err 
 
 	tracksGPUs := used[GPU] > 0 || strings.Contains(r["cfgtres"], "gres/gpu")
 	sharesGPUs := usedShares.MatchString(parenthesized.ReplaceAllString(gres, ""))
-	return used, (hasGRES || tracksGPUs || used[CPU] == 0) && !sharesGPUs, nil
+	return used, (hasGRES || tracksGPUs || !hasJobs) && !sharesGPUs, p.err
 }
 
 // parseTRES returns the CPUs, memory and GPUs in a list of trackable resources, such as

@@ -112,7 +112,7 @@ func (s *slurmConfig) parseYAML(doc []byte) error {
 		Tree, Block json.RawMessage
 		Flat        any
 	}
-	if err := json.Unmarshal(doc, &entries); err != nil {
+	if err := input.UnmarshalJSON(doc, &entries); err != nil {
 		return err
 	}
 

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/ringo-ccl/ringo/internal/input"
 )
 
 // Object is an editable part of a YAML document. The zero value is a missing part, which can be read
@@ -89,7 +91,7 @@ func (o Object) Decode(v any) error {
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(text, v)
+	return input.UnmarshalJSON(text, v)
 }
 
 // At returns the value at a path of keys, which it creates if necessary.
