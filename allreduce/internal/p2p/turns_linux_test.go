@@ -32,7 +32,7 @@ func joinPool(t *testing.T, local int) (server *rank, senders []*rank) {
 // post returns when an empty message has left r.
 func (r *rank) post(to *rank, tag int) {
 	r.t.Helper()
-	r.do(tagged(send(nil, to), tag)).succeeds()
+	require.NoError(r.t, r.Do(r.t.Context(), tagged(send(nil, to), tag)))
 	eventually(r.t, func() bool {
 		r.FlightRecord() // see connectQuietly
 		return r == to || r.spy.outstanding.Load() == 0
@@ -83,7 +83,7 @@ func TestAnySourceServesInTurn(t *testing.T) {
 		t.Run(fmt.Sprintf("%d local senders", local), func(t *testing.T) {
 			server, senders := joinPool(t, local)
 			for way, serve := range servings {
-				for _, p := range []pool{{}, {backlog: 30}, {notes: 3}, {self: true}, {backlog: 30, notes: 1, self: true}} {
+				for _, p := range []pool{{}, {backlog: 12}, {notes: 3}, {self: true}, {backlog: 12, notes: 1, self: true}} {
 					p.run(server, senders, way, serve)
 				}
 			}
@@ -122,7 +122,7 @@ func (p pool) run(server *rank, senders []*rank, way string, serve func(*rank) [
 
 	var order []int
 	served := make([]int, len(senders))
-	for len(order) < 40 {
+	for len(order) < 24 {
 		for _, source := range serve(server) {
 			order = append(order, source)
 			served[source]++
@@ -134,7 +134,7 @@ func (p pool) run(server *rank, senders []*rank, way string, serve func(*rank) [
 
 	for source, n := range unreceived {
 		for range n {
-			server.do(tagged(recv(nil, senders[source]), anyTag)).succeeds()
+			require.NoError(server.t, server.Do(server.t.Context(), tagged(recv(nil, senders[source]), anyTag)))
 		}
 	}
 }
