@@ -3,6 +3,7 @@
 package shm
 
 import (
+	"errors"
 	"fmt"
 	"runtime"
 	"slices"
@@ -169,6 +170,10 @@ func processVMReadv(pid int, local *unix.Iovec, remote *unix.RemoteIovec) (n uin
 
 // cmaError explains why reading n bytes at the address from in process pid has failed.
 func cmaError(errno syscall.Errno, pid int, from uintptr, n int) error {
+	if isRefusal(errno) && errors.Is(unix.Kill(pid, 0), unix.ESRCH) { // a seccomp filter hides that the process has exited
+		errno = unix.ESRCH
+	}
+
 	switch {
 	case isRefusal(errno):
 		return fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
