@@ -253,7 +253,8 @@ func (g *Group) patienceAfter(cause error, joiners []int) *membership.Patience {
 //
 // Shrink compares the collectives that the remaining ranks have begun in g, with each other and with those of a rank that
 // has closed g. If two ranks differ in a collective that both have begun, their results may be wrong. Shrink then returns
-// [ErrMismatch] on all remaining ranks, and so does every further call.
+// [ErrMismatch] on all remaining ranks, and so does every further call. It cannot compare a rank that is more than 500
+// collectives ahead of the others. While another goroutine is inside a collective of g, it compares only the latest 500.
 //
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
 // If a live rank does not call Shrink within Config.JoinTimeout, or hangs inside it, the callers get an [ErrTimeout]

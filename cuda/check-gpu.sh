@@ -10,7 +10,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 logs=${1:-$here/logs}
 mkdir -p "$logs" || exit
 export PATH=$here:$PATH RINGO_TEST_REQUIRE=cuda
-deadline=280 # seconds; leaves time to kill a check that hangs
+deadline=200 # seconds from the start, for the first group of checks
 
 if ! output=$(timeout 60 gpusum 2>&1); then
   echo "check-gpu: cannot use a GPU: $output" >&2
@@ -63,7 +63,8 @@ else
 fi
 finish
 
-# The doctor runs alone, because it also judges speed.
+# The doctor runs alone, because it also judges speed. Its deadline leaves time to kill it.
+deadline=285
 start doctor ringo doctor --full -np 2 -J "$logs/doctor.json"
 finish
 

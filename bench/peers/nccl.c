@@ -112,6 +112,7 @@ static void barrier(struct peer *p) {
 /* Starts a process for each of n ranks, and returns the rank in that process. The caller's own process
    exits when all ranks have, or as soon as one fails, because NCCL would wait for that rank forever. */
 static int fork_ranks(int n) {
+  die_with_parent();
   for (int rank = 0; rank < n; rank++) {
     pid_t pid = fork();
     if (pid < 0) fail("fork", strerror(errno));

@@ -76,7 +76,7 @@ func Parse(b []byte) (*Profile, error) {
 
 	empty := Profile{Costs: Costs{Version: p.Version, Name: p.Name}}
 	if p == empty {
-		return nil, errors.New("parse profile: the file has no costs; create a profile with arbench tune")
+		return nil, errors.New("parse profile: all costs are 0; create a profile with arbench tune")
 	}
 	return &p, p.Validate()
 }
