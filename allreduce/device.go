@@ -67,11 +67,16 @@ func (r *Request) followDefaultStream() error {
 		device = holder
 	}
 
-	if device == nil || r.WaitEvent != nil {
+	switch {
+	case device == nil:
 		return nil
+	case r.WaitEvent == nil:
+		r.WaitEvent = accel.EarlierWork(device) // an event that reports a capture too
+		return r.checkEvents(device)
+	case accel.IsThreadCapturing(device):
+		return errs.Invalidf("%s: %w", r.name(), accel.ErrCaptured)
 	}
-	r.WaitEvent = accel.EarlierWork(device)
-	return r.checkEvents(device)
+	return nil
 }
 
 // checkDevices validates the events of r and the devices of its buffers, which are nil for host memory.

@@ -7,11 +7,12 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A defaultStream observes the legacy default stream of a context. That stream waits for all blocking streams, and
-// cudaMemcpy uses it. Ringo's own streams are non-blocking, so that they never delay the program's.
+// cudaMemcpy uses it. Ringo's own streams are non-blocking, so that the program's kernels never wait for a collective.
 //
 // While the program captures a graph on a blocking stream, any use of the default stream invalidates that capture. The
 // driver can tell whether such a capture is running, but one may begin right after its answer. A program that captures
@@ -43,6 +44,12 @@ func (d *device) DefaultStreamEvent() reduce.Event {
 		return nil
 	}
 	return defaultStreamEvent{device: d, number: number, err: err}
+}
+
+// IsThreadCapturing serves accel.IsThreadCapturing.
+func (d *device) IsThreadCapturing() bool {
+	err := d.do("cuEventQuery", func() error { return checkThreadNotCapturing(d.defaultStream.probe) })
+	return errors.Is(err, accel.ErrCaptured)
 }
 
 // mark returns the number of a marker that follows the work on the stream, or 0 if that work has finished.

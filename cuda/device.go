@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -223,11 +224,14 @@ func (d *device) String() string { return d.name }
 
 func (d *device) PCI() string { return d.gpu.pci() }
 
-// asEvent converts e to an Event, or returns an error if it has another type.
+// asEvent converts e to an Event, or returns an error if it has another type or is null.
 func (d *device) asEvent(e reduce.Event) (Event, error) {
 	event, ok := e.(Event)
 	if !ok {
 		return 0, fmt.Errorf("%s: %w: event has type %T, want cuda.Event", d.name, errors.ErrUnsupported, e)
+	}
+	if event == 0 {
+		return 0, fmt.Errorf("%s: %w: the event is null; create it with cudaEventCreate", d.name, errors.ErrUnsupported)
 	}
 	return event, nil
 }
@@ -278,6 +282,10 @@ func (d *device) Free(m mem.Memory) error {
 
 // AllocationID returns the driver's ID of the allocation that contains m.
 func (d *device) AllocationID(m mem.Memory) (uint64, error) {
+	if m.Lifetime().IsFreed() {
+		return 0, d.wrapError("find the allocation", accel.ErrNotAllocated)
+	}
+
 	var id uint64
 	err := d.whileOpen("cuPointerGetAttribute", func() (err error) {
 		id, err = bufferID(d.context, m.Address())

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"reflect"
-	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cuda"
@@ -17,15 +16,9 @@ import (
 // An Array is a view of consecutive elements in the memory of a GPU. T is any element type that package allreduce
 // accepts. As with a slice, a copy of an Array refers to the same elements. The zero value is empty.
 type Array[T any] struct {
-	memory     mem.Memory
-	allocation *allocation // nil if the memory is not from Alloc
-}
-
-// An allocation is the memory of one call of Alloc. All views of that memory share it.
-type allocation struct {
-	device cuda.Device
-	memory mem.Memory
-	freed  atomic.Bool
+	memory    mem.Memory
+	owned     bool // the memory is from Alloc
+	allocated int  // bytes that Alloc has returned
 }
 
 // Alloc returns an array of n uninitialized elements on device. The garbage collector does not release it, so call
@@ -40,7 +33,7 @@ func Alloc[T any](device cuda.Device, n int) (Array[T], error) {
 	if err != nil {
 		return Array[T]{}, err
 	}
-	return Array[T]{memory: memory, allocation: &allocation{device: device, memory: memory}}, nil
+	return Array[T]{memory: memory, owned: true, allocated: size}, nil
 }
 
 // From is like [Alloc], but returns an array that holds a copy of values.
@@ -120,37 +113,25 @@ func (a Array[T]) Slice(low, high int) Array[T] {
 }
 
 // Memory returns the bytes of a, for Group.Register and package ddp. Their Address is the pointer for a kernel.
-func (a Array[T]) Memory() mem.Memory {
-	if a.allocation != nil && a.allocation.freed.Load() {
-		return mem.At(freedDevice{a.allocation.device}, a.memory.Address(), a.memory.Len())
-	}
-	return a.memory
-}
+func (a Array[T]) Memory() mem.Memory { return a.memory }
 
-// Free releases an array from [Alloc] or [From], and with it all of its slices. First wait for the operations that
-// use it, and close its registrations. Free waits for all work on the GPU, so reuse arrays where speed matters.
+// Free releases an array from [Alloc] or [From], and with it all of its slices. First close its registrations. Like
+// cudaFree, it is slow and synchronizes the GPU, so reuse arrays where speed matters.
 //
-// The error wraps allreduce.ErrInvalid if a is only a part of such an array, or is from [At]. Freeing an array again,
-// or the zero value, has no effect. Other uses of a freed array fail with allreduce.ErrInvalid.
+// The error wraps allreduce.ErrInvalid if a is only a part of such an array, if it is from [At], or if a started or
+// persistent request uses it. Freeing an array again, or the zero value, has no effect. Other uses of a freed array fail
+// with allreduce.ErrInvalid, also through a request that was created earlier.
 func (a Array[T]) Free() error {
-	whole := a.allocation
+	life := a.memory.Lifetime()
 	switch {
-	case whole == nil && a.memory.Len() == 0:
+	case life == nil || life.IsFreed():
 		return nil
-	case whole == nil:
+	case !a.owned:
 		return invalidf("Free: the array is from At; free its memory with the library that has allocated it")
-	case a.memory.Len() != whole.memory.Len():
+	case a.memory.Len() != a.allocated:
 		return invalidf("Free: the array is a slice of %d elements; free the whole array", a.Len())
-	case whole.freed.Swap(true):
-		return nil
+	case !life.Free():
+		return invalidf("Free: the array is in use; wait for its started requests, and close its persistent ones")
 	}
-	return whole.device.Free(whole.memory)
+	return a.memory.Device().(reduce.Device).Free(a.memory)
 }
-
-// A freedDevice holds the memory of a freed array. Each operation asks the device whether its buffers are allocated.
-// The real device could say yes, because a later allocation often gets the same address.
-type freedDevice struct{ cuda.Device }
-
-func (freedDevice) String() string { return "a freed array" }
-
-func (freedDevice) AllocationID(mem.Memory) (uint64, error) { return 0, accel.ErrNotAllocated }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/gpu"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -78,17 +79,19 @@ func TestFreedArray(t *testing.T) {
 	runRanks(t, 1, paths["peer access"], func(r *rank) {
 		freed := r.filled(4, 1)
 		part := freed.Slice(0, 2)
-		untyped := freed.Memory()
+		earlier := gpu.AllReduceRequest(freed, freed, reduce.Sum)
+		address := freed.Memory().Address()
 		require.NoError(t, freed.Free())
 
 		request := allreduce.AllReduceRequest[float32](nil, nil, reduce.Sum)
-		request.Dst = untyped
-		request.Src = untyped
+		request.Dst = r.device.At(address, 16)
+		request.Src = request.Dst
 		assert.ErrorIs(t, r.Do(r.ctx, request), allreduce.ErrInvalid)
 
 		successor := r.filled(4, 2)
 		assert.NoError(t, freed.Free())
 		for _, err := range []error{
+			r.Do(r.ctx, earlier),
 			part.Upload([]float32{3, 3}),
 			part.Download([]float32{3, 3}),
 			gpu.AllReduce(r.ctx, r.Group, freed, freed, reduce.Sum),
@@ -101,5 +104,37 @@ func TestFreedArray(t *testing.T) {
 
 		require.NoError(t, gpu.AllReduce(r.ctx, r.Group, successor, successor, reduce.Sum))
 		r.requireAll(successor, 2, "after the rejected calls")
+	})
+}
+
+func TestFreeWhileInUse(t *testing.T) {
+	runRanks(t, 1, paths["peer access"], func(r *rank) {
+		x := r.filled(4, 1)
+
+		receive, err := r.Start(r.ctx, gpu.RecvRequest(x.Slice(1, 3), 0))
+		require.NoError(t, err)
+		assert.ErrorContains(t, x.Free(), "in use")
+		require.NoError(t, allreduce.Send(r.ctx, r.Group, []float32{1, 1}, 0))
+		require.NoError(t, receive.Wait(r.ctx))
+
+		persistent, err := r.Prepare(gpu.AllReduceRequest(x, x, reduce.Sum))
+		require.NoError(t, err)
+		assert.ErrorIs(t, x.Free(), allreduce.ErrInvalid)
+		require.NoError(t, persistent.Close())
+
+		assert.NoError(t, x.Free())
+	})
+}
+
+func TestNullEvents(t *testing.T) {
+	runRanks(t, 1, paths["peer access"], func(r *rank) {
+		x := r.filled(4, 1)
+		waits := gpu.AllReduceRequest(x, x, reduce.Sum)
+		records := waits
+		waits.WaitEvent = cuda.Event(0)
+		records.DoneEvent = cuda.Event(0)
+
+		assert.ErrorIs(t, r.Do(r.ctx, waits), allreduce.ErrInvalid)
+		assert.ErrorIs(t, r.Do(r.ctx, records), allreduce.ErrInvalid)
 	})
 }

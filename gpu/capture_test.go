@@ -61,15 +61,22 @@ func useEverything(r *rank) {
 
 // TestCallDuringOwnCapture checks that a call which would be missing from the graph fails, and can be repeated afterward.
 func TestCallDuringOwnCapture(t *testing.T) {
+	const (
+		never = iota
+		before
+		during
+	)
 	captures := []struct {
-		mode      cudatest.CaptureMode
-		withEvent bool
+		mode     cudatest.CaptureMode
+		recorded int // when the wait event is recorded
 	}{
-		{cudatest.Global, false},
-		{cudatest.Global, true},
-		{cudatest.ThreadLocal, false},
-		{cudatest.ThreadLocal, true},
-		{cudatest.Relaxed, true}, // without an event, this mode permits calls that have nothing to do with the graph
+		{cudatest.Global, never},
+		{cudatest.Global, before},
+		{cudatest.Global, during},
+		{cudatest.ThreadLocal, never},
+		{cudatest.ThreadLocal, before},
+		{cudatest.ThreadLocal, during},
+		{cudatest.Relaxed, during}, // otherwise, this mode permits calls that have nothing to do with the graph
 	}
 
 	for kindName, kind := range streamKinds {
@@ -86,9 +93,12 @@ func TestCallDuringOwnCapture(t *testing.T) {
 							continue
 						}
 
+						if c.recorded == before {
+							request.WaitEvent = cuda.Event(r.program.Record(stream))
+						}
 						r.program.BeginCapture(stream, c.mode)
 						r.program.Fill(stream, src.Memory(), 5)
-						if c.withEvent {
+						if c.recorded == during {
 							request.WaitEvent = cuda.Event(r.program.Record(stream))
 						}
 						err := r.Do(r.ctx, request)

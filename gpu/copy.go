@@ -25,7 +25,7 @@ func (a Array[T]) copy(method string, values []T, dst, src mem.Memory) error {
 		return nil
 	}
 
-	device := a.Memory().Device().(reduce.Device)
+	device := a.memory.Device().(reduce.Device)
 	if _, err := device.AllocationID(a.memory); err != nil {
 		return deviceError(method, err)
 	}

@@ -1,6 +1,10 @@
 package mem
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/sys/lifetime"
+)
 
 // Kind is the location of a [Memory]. It determines which transports can send from the memory directly,
 // without first copying it to another buffer.
@@ -40,6 +44,7 @@ type Memory struct {
 type location struct {
 	kind   Kind
 	device Device
+	life   lifetime.State
 }
 
 var pinned = &location{kind: Pinned}
@@ -68,6 +73,15 @@ func (m Memory) Device() Device {
 		return nil
 	}
 	return m.loc.device
+}
+
+// Lifetime is for Ringo's own packages. It returns the state that all slices of one result of [At] share, or nil for host
+// memory.
+func (m Memory) Lifetime() *lifetime.State {
+	if m.Kind() != OnDevice {
+		return nil
+	}
+	return &m.loc.life
 }
 
 // Len returns the length of m in bytes.

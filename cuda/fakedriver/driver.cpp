@@ -678,7 +678,7 @@ struct CUstream_st {
 
 	// uses notes that the work so far needs a resource, which may be null; see require_unused.
 	void uses(const void *resource) {
-		if (!resource) return;
+		if (!resource || capture::is_running(this)) return;
 		std::lock_guard<std::mutex> lock(last_uses_mutex);
 		last_uses[resource][queue] = queue->end();
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/lifetime"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -230,11 +231,18 @@ type Hold struct {
 	memory mem.Memory
 	user   string
 	next   *Hold
+
+	onDevice *lifetime.State // replaces slab for device memory; nil once released
 }
 
-// Hold returns list extended by m, if m is part of the heap. user names the operation, for the
-// error that Free returns meanwhile.
+// Hold returns list extended by m, if m is part of the heap or on a device. user names the operation, for
+// the error that Free returns meanwhile.
 func (h *Heap) Hold(list *Hold, m mem.Memory, user string) *Hold {
+	if life := m.Lifetime(); life != nil {
+		life.Hold()
+		return &Hold{onDevice: life, next: list}
+	}
+
 	s, _ := h.find(m)
 	if s == nil {
 		return list
@@ -291,6 +299,10 @@ func (h *Heap) Release(list *Hold) {
 		if hold.slab != nil {
 			hold.slab.removeHold(hold)
 			hold.slab = nil
+		}
+		if hold.onDevice != nil {
+			hold.onDevice.Release()
+			hold.onDevice = nil
 		}
 		h.mu.Unlock()
 	}

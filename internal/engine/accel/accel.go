@@ -12,9 +12,20 @@ import (
 var (
 	// ErrNotAllocated is the error of reduce.Device.AllocationID for an address outside the device's allocations.
 	ErrNotAllocated = errors.New("the memory was freed, or is not on a GPU")
-	// ErrCaptured is the error of reduce.Device.QueryEvent for an event that belongs to the capture of a graph.
+	// ErrCaptured is the error for an event that belongs to the capture of a graph, or a thread that is capturing one.
 	ErrCaptured = errors.New("the call cannot be captured in a CUDA graph; make it before or after the capture")
 )
+
+// A capturer is a device whose work can be captured in graphs, such as one from package cuda.
+type capturer interface {
+	IsThreadCapturing() bool
+}
+
+// IsThreadCapturing reports whether the calling thread is known to be capturing a graph for d. That capture then fails.
+func IsThreadCapturing(d reduce.Device) bool {
+	c, ok := d.(capturer)
+	return ok && c.IsThreadCapturing()
+}
 
 // A defaultStreamer is a device with a default stream, such as a cuda.Device.
 type defaultStreamer interface {
