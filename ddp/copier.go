@@ -3,7 +3,6 @@ package ddp
 import (
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -45,6 +44,25 @@ func (c *copier) checksums(tensors []Tensor) (sums []uint32, err error) {
 		}
 	}
 	return sums, nil
+}
+
+// largest returns the largest absolute value in t, or 0 unless its elements are float32 or float64.
+func (c *copier) largest(t Tensor) (largest float64, err error) {
+	var ofPiece func([]byte) float64
+	switch t.Type {
+	case reduce.Float32.String():
+		ofPiece = largestOf[float32]
+	case reduce.Float64.String():
+		ofPiece = largestOf[float64]
+	default:
+		return 0, nil
+	}
+
+	err = c.export(t, func(piece []byte) error {
+		largest = max(largest, ofPiece(piece))
+		return nil
+	})
+	return largest, err
 }
 
 // export passes the contents of t to consume, one piece at a time.
@@ -125,7 +143,7 @@ func (c *copier) copy(dst, src, tensor mem.Memory) error {
 	if _, err := device.AllocationID(tensor); err != nil {
 		return err
 	}
-	if err := accel.AwaitEarlierWork(device); err != nil { // such as the optimizer's kernels
+	if err := awaitEarlierWork(device); err != nil { // such as the optimizer's kernels
 		return err
 	}
 

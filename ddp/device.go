@@ -19,6 +19,9 @@ import (
 // so pass adjacent small gradients as one. The means are complete and visible on every stream when Run or Wait
 // returns.
 //
+// The calls cannot be captured in a CUDA graph. A call during a capture is a misuse: this rank leaves the job, and Run
+// or Wait returns allreduce.ErrInvalid.
+//
 // It holds as many copies of the gradients as a Reducer, and one more of the largest gradient if the program
 // uses Accumulate. An error of the device makes this rank leave the job. It is not safe for concurrent use.
 type DeviceReducer[T Float] struct{ reducer }

@@ -12,9 +12,11 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A gpu is a fake device whose memory a test can access as slices of T.
@@ -345,4 +347,71 @@ func TestPartsOnDevices(t *testing.T) {
 			require.NoError(t, j.Checkpoint(ctx, state))
 		})
 	}
+}
+
+// The second parameter stays as it is, which is suspect only if its gradient is large enough.
+func TestStaleDeviceTensor(t *testing.T) {
+	for name, test := range map[string]struct {
+		gradient []float32
+		isStale  bool
+	}{
+		"unused":        {},
+		"has converged": {gradient: []float32{1e-9, 0}},
+		"stale":         {gradient: []float32{0, 1}, isStale: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+				g := newGPU[float32](t, j)
+				r := g.newReducer(j, 1, 2)
+				used := g.upload([]float32{1})
+				second := NewDeviceTensor[float32]("second", g.upload([]float32{1, 1}))
+				state := Tensors{NewDeviceTensor[float32]("first", used), second}
+				gradient := g.upload(test.gradient)
+				require.NoError(t, j.Resume(ctx, testenv.TempDir(t), state))
+
+				for range 100 {
+					require.NoError(t, j.Next(ctx, state))
+					r.Begin(ctx, 1)
+					r.Ready(0, used)
+					r.Ready(1, gradient)
+					_, err := r.Wait()
+					require.NoError(t, err)
+					g.view(used)[0]++
+				}
+
+				if err := j.Checkpoint(ctx, state); test.isStale {
+					assert.ErrorContains(t, err, `tensor "second"`)
+				} else {
+					assert.NoError(t, err)
+				}
+			})
+		})
+	}
+}
+
+// A capturingDevice behaves like a GPU on which the program is capturing a graph.
+type capturingDevice struct{ reduce.Device }
+
+func (capturingDevice) DefaultStreamEvent() reduce.Event { return capturedEvent{} }
+
+func (capturingDevice) QueryEvent(reduce.Event) (bool, error) { return false, accel.ErrCaptured }
+
+type capturedEvent struct{ reduce.Event }
+
+func TestDeviceCallsDuringCapture(t *testing.T) {
+	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+		g := newGPU[float32](t, j)
+		x := g.upload([]float32{1})
+		r, err := NewDeviceReducer[float32](ctx, j, capturingDevice{g.Device}, []int{1})
+		require.NoError(t, err)
+		defer r.Close()
+		require.NoError(t, j.Next(ctx, Tensors{}))
+
+		r.Begin(ctx, 1)
+		r.Ready(0, x)
+		_, err = r.Wait()
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorIs(t, err, accel.ErrCaptured)
+		assert.Error(t, j.Next(ctx, Tensors{}), "the rank has left the job")
+	})
 }

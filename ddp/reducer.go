@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"math"
 	"runtime"
 	"slices"
 
@@ -417,7 +416,9 @@ func (r *reducer) endStep(err error) (int, error) {
 		}
 	}
 
-	r.reportGradients()
+	if err := r.reportGradients(); err != nil {
+		return 0, r.job.fail(err)
+	}
 	r.job.EndStep()
 	return r.total, nil
 }
@@ -425,7 +426,7 @@ func (r *reducer) endStep(err error) (int, error) {
 // reportGradients tells the job's viewWatch which gradients have had a mean that is not zero. It looks at the
 // first few steps and not only the first: if a layer's weights start as zeros, the gradients that pass through
 // it are zero at first.
-func (r *reducer) reportGradients() {
+func (r *reducer) reportGradients() error {
 	const maxWatchedSteps = 8
 	if r.views != r.job.views { // the job has a new state after ErrRanksChanged, or has just got its first
 		r.views = r.job.views
@@ -435,9 +436,12 @@ func (r *reducer) reportGradients() {
 		}
 	}
 	if r.views == nil || r.watchedSteps == maxWatchedSteps {
-		return
+		return nil
 	}
 	r.watchedSteps++
+
+	var copier copier
+	defer copier.close()
 
 	for i, s := range r.entries {
 		if s.reported {
@@ -445,14 +449,9 @@ func (r *reducer) reportGradients() {
 		}
 
 		mean := r.means().part(s.span)
-		var largest float64
-		switch {
-		case mean.Kind() == mem.OnDevice: // assume that it is large, because checking it is not worth a copy
-			largest = math.Inf(1)
-		case r.element == reduce.Float32:
-			largest = largestOf[float32](mean.Bytes())
-		default:
-			largest = largestOf[float64](mean.Bytes())
+		largest, err := copier.largest(Tensor{Name: "mean", Type: r.element.String(), Shape: []int{s.end - s.first}, DeviceData: mean.Memory})
+		if err != nil {
+			return err
 		}
 
 		if largest > 0 {
@@ -460,6 +459,7 @@ func (r *reducer) reportGradients() {
 			r.entries[i].reported = true
 		}
 	}
+	return nil
 }
 
 // resetStep returns to the idle state.

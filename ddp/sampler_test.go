@@ -93,6 +93,6 @@ func TestSamplerTensorIsNotStale(t *testing.T) {
 	require.NoError(t, err)
 	tensors := []Tensor{s.Tensor(), NewTensor("first half", make([]float32, 2)), NewTensor("second half", make([]float32, 2))}
 
-	w := viewWatch{initial: []uint32{0, 1, 2}, gradients: []watchedGradient{{bytes: 16, largest: 1}}}
+	w := viewWatch{initial: []uint32{0, 1, 2}, least: make([]float64, 3), gradients: []watchedGradient{{bytes: 16, largest: 1}}}
 	assert.Contains(t, w.findStale(tensors, w.initial), "first half")
 }

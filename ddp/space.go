@@ -160,13 +160,23 @@ func (s *deviceSpace) freeScaled() error {
 
 // run calls enqueue once the program's earlier work has finished, and waits for the work that it enqueues.
 func (s *deviceSpace) run(enqueue func() error) error {
-	if err := accel.AwaitEarlierWork(s.device); err != nil {
+	if err := awaitEarlierWork(s.device); err != nil {
 		return err
 	}
 	if err := enqueue(); err != nil {
 		return err
 	}
 	return reduce.Synchronize(s.stream)
+}
+
+// awaitEarlierWork waits for the program's work on the default stream of device. A call during the capture of a graph
+// is the program's mistake, and no failure of the device.
+func awaitEarlierWork(device reduce.Device) error {
+	err := accel.AwaitEarlierWork(device)
+	if errors.Is(err, accel.ErrCaptured) {
+		return fmt.Errorf("%w: %w", allreduce.ErrInvalid, err)
+	}
+	return err
 }
 
 func (s *deviceSpace) close() error {

@@ -183,7 +183,7 @@ func TestWeightsThatMove(t *testing.T) {
 // One gradient covers both layers, and only a counter changes.
 func TestStaleLayersOfFlatGradient(t *testing.T) {
 	tensors := []Tensor{NewTensor("a", make([]float32, 5)), NewTensor("b", make([]float32, 6)), NewTensor("steps", []int{0})}
-	w := viewWatch{initial: []uint32{0, 0, 0}, gradients: []watchedGradient{{bytes: 11 * 4, largest: 1}}}
+	w := viewWatch{initial: []uint32{0, 0, 0}, least: make([]float64, 3), gradients: []watchedGradient{{bytes: 11 * 4, largest: 1}}}
 	assert.Contains(t, w.findStale(tensors, []uint32{0, 0, 1}), `"a"`)
 	assert.Empty(t, w.findStale(tensors, []uint32{0, 1, 1}))
 }

@@ -24,7 +24,8 @@ const staleAdvice = "has not changed despite nonzero gradients; if its array has
 // watch other types of State, so a program with frozen weights can implement State itself.
 type viewWatch struct {
 	initial   []uint32          // the checksums at this rank's first step
-	since     int               // that step
+	least     []float64         // for each tensor, the result of leastGradients at that step
+	since     int               // the first step
 	gradients []watchedGradient // those that were not zero
 	reviewed  bool              // the time for the warning has passed
 }
@@ -38,7 +39,8 @@ type watchedGradient struct {
 // A watchedTensor is a tensor of the state with what has happened to it since the first step.
 type watchedTensor struct {
 	Tensor
-	bytes   int // for a part, of the whole tensor
+	bytes   int     // for a part, of the whole tensor
+	least   float64 // see leastGradients
 	changed bool
 }
 
@@ -55,7 +57,7 @@ func (w *viewWatch) findStale(tensors []Tensor, sums []uint32) string {
 
 	watched := make([]watchedTensor, len(tensors))
 	for i, t := range tensors {
-		watched[i] = watchedTensor{Tensor: t, bytes: t.memory().Len(), changed: sums[i] != w.initial[i]}
+		watched[i] = watchedTensor{Tensor: t, bytes: t.memory().Len(), least: w.least[i], changed: sums[i] != w.initial[i]}
 	}
 	return w.judge(watched)
 }
@@ -99,7 +101,7 @@ func (w *viewWatch) judge(tensors []watchedTensor) string {
 			continue
 		}
 
-		want := arraysPerGradient * w.gradientsThatMove(t.Tensor)[t.bytes]
+		want := arraysPerGradient * w.gradientsThatMove(t)[t.bytes]
 		if want > 0 && (couldBeAll || changed[t.bytes] < want) {
 			return t.String()
 		}
@@ -110,7 +112,7 @@ func (w *viewWatch) judge(tensors []watchedTensor) string {
 	const maxRatio = 4 // of float64 to float16
 	tooLittleFor := func(c sizeCounts) bool { return changed.bytes()*maxRatio < c.bytes() || unchanged.bytes() == c.bytes() }
 	for _, t := range suspects {
-		if tooLittleFor(gradients) && tooLittleFor(w.gradientsThatMove(t.Tensor)) {
+		if tooLittleFor(gradients) && tooLittleFor(w.gradientsThatMove(t)) {
 			return t.String()
 		}
 	}
@@ -125,28 +127,38 @@ func isCounter(t Tensor) bool {
 }
 
 // gradientsThatMove counts the gradients that are large enough to change t, should it hold their weights.
-//
-// A job may resume with a model that has converged. Its gradients are then rounding errors, and an update is too small to
-// change a weight. A gradient therefore counts only if it reaches the first half of the digits of t's largest element,
-// which leaves the other half for the learning rate.
-func (w *viewWatch) gradientsThatMove(t Tensor) sizeCounts {
-	var least float64
-	if data := t.memory(); data.Kind() != mem.OnDevice {
-		switch t.Type {
-		case reduce.Float32.String():
-			least = largestOf[float32](data.Bytes()) * 0x1p-12
-		case reduce.Float64.String():
-			least = largestOf[float64](data.Bytes()) * 0x1p-26
-		}
-	}
-
+func (w *viewWatch) gradientsThatMove(t watchedTensor) sizeCounts {
 	counts := sizeCounts{}
 	for _, g := range w.gradients {
-		if g.largest >= least {
+		if g.largest >= t.least {
 			counts[g.bytes]++
 		}
 	}
 	return counts
+}
+
+// leastGradients returns for each tensor the smallest gradient that should change it.
+//
+// A job may resume with a model that has converged. Its gradients are then rounding errors, and an update is too small to
+// change a weight. A gradient therefore counts only if it reaches the first half of the digits of the tensor's largest
+// element, which leaves the other half for the learning rate.
+func leastGradients(tensors []Tensor) ([]float64, error) {
+	var copier copier
+	defer copier.close()
+
+	least := make([]float64, len(tensors))
+	for i, t := range tensors {
+		largest, err := copier.largest(t)
+		if err != nil {
+			return nil, err
+		}
+
+		least[i] = largest * 0x1p-12
+		if t.Type == reduce.Float64.String() {
+			least[i] = largest * 0x1p-26
+		}
+	}
+	return least, nil
 }
 
 // largestOf returns the largest absolute value among the numbers in data. It skips NaNs.
@@ -212,7 +224,11 @@ func (j *Job) watchViews() error {
 		return j.fail(err)
 	}
 	if w == nil {
-		j.views = &viewWatch{initial: sums, since: j.step}
+		least, err := leastGradients(tensors)
+		if err != nil {
+			return j.fail(err)
+		}
+		j.views = &viewWatch{initial: sums, least: least, since: j.step}
 		return nil
 	}
 
@@ -266,7 +282,7 @@ func (j *Job) rejectStaleParts(ctx context.Context, state State, parts *partStre
 
 	watched := make([]watchedTensor, len(tensors))
 	for i, t := range tensors {
-		watched[i] = watchedTensor{Tensor: t, bytes: t.memory().Len(), changed: changes[i] != 0}
+		watched[i] = watchedTensor{Tensor: t, bytes: t.memory().Len(), least: j.views.least[i], changed: changes[i] != 0}
 		if t.isPart() {
 			watched[i].bytes = parts.sizes[i]
 		}
