@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/gobvalue"
 )
 
 // A valueCall is one rank's part in a collective on Go values, or in an Exchange.
@@ -24,13 +25,13 @@ import (
 // Decoding can fail on some ranks only, so a call that decodes ends with a second round of announcements.
 type valueCall struct {
 	sizedCall
-	typ  *valueType
+	typ  *gobvalue.Type
 	root int // 0 if the call has none
 }
 
 // An announcement is what a rank tells another before it sends a value. It is part of the wire format.
 type announcement struct {
-	Type   uint64 // valueType.id
+	Type   uint64 // gobvalue.Type.ID
 	Root   uint32
 	Length uint32 // in bytes, or lengthOfFailure
 }
@@ -40,7 +41,7 @@ const lengthOfFailure = 1<<32 - 1
 
 func newValueCall[T any](g *Group, caller wire.Caller, root int) valueCall {
 	sized := sizedCall{g: g, caller: caller, limit: MaxValueSize}
-	return valueCall{sizedCall: sized, typ: valueTypeOf[T](), root: root}
+	return valueCall{sizedCall: sized, typ: gobvalue.TypeOf[T](), root: root}
 }
 
 // checkRoot returns this rank's problem if its root is not a rank of the group.
@@ -53,7 +54,7 @@ func (c valueCall) checkRoot() error {
 
 // announcement returns the announcement of length bytes, or of problem if that is not nil.
 func (c valueCall) announcement(length int, problem error) announcement {
-	a := announcement{Type: c.typ.id, Root: uint32(c.root), Length: uint32(length)}
+	a := announcement{Type: c.typ.ID, Root: uint32(c.root), Length: uint32(length)}
 	if problem != nil {
 		a.Length = lengthOfFailure
 	}
@@ -82,7 +83,7 @@ func (c valueCall) announce(ctx context.Context, length int, problem error) ([]i
 // judge returns an error unless the call can go on after the announcements of all ranks. problem is this rank's.
 func (c valueCall) judge(ctx context.Context, all []announcement, problem error) error {
 	if rank := slices.IndexFunc(all, func(a announcement) bool { return a.Type != all[0].Type }); rank >= 0 {
-		return c.reportMismatch(ctx, rank, "the type", c.typ.label)
+		return c.reportMismatch(ctx, rank, "the type", c.typ.Label)
 	}
 
 	// An invalid root differs from the valid ones too, but must leave the group usable. Problems therefore come first.

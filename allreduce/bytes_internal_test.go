@@ -14,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/internal/sys/gobvalue"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -41,7 +42,7 @@ func TestImpossibleLengths(t *testing.T) {
 
 // TestOversizedValues has rank 1 announce a value that a correct rank would refuse to send.
 func TestOversizedValues(t *testing.T) {
-	own := []announcement{{Type: valueTypeOf[byte]().id, Length: MaxValueSize + 1}}
+	own := []announcement{{Type: gobvalue.TypeOf[byte]().ID, Length: MaxValueSize + 1}}
 	all := make([]announcement, 2)
 
 	checkAnnouncement(t, wire.AllGatherValue, AllGatherRequest(all, own), func(g *Group) error {

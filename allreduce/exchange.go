@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/gobvalue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -36,7 +37,7 @@ func Exchange[T any](ctx context.Context, g *Group, parts [][]T) ([][]T, error) 
 		problem = fmt.Errorf("got %d parts, want %d (one per rank)", len(parts), g.size)
 	}
 	if reduce.TypeOf[T]() != 0 {
-		c.typ = c.typ.layout
+		c.typ = c.typ.Layout
 		return exchangeMemory(ctx, c, parts, problem)
 	}
 
@@ -59,7 +60,7 @@ func encodeParts[T any](parts [][]T) ([][]byte, error) {
 			continue
 		}
 
-		data, err := appendValue(nil, part)
+		data, err := gobvalue.Append(nil, part)
 		if err != nil {
 			return nil, fmt.Errorf("part %d: %w", i, err)
 		}
@@ -73,7 +74,7 @@ func decodePart[T any](data []byte) ([]T, error) {
 	if len(data) == 0 {
 		return nil, nil
 	}
-	return decodeValue[[]T](data)
+	return gobvalue.Decode[[]T](data)
 }
 
 // exchangeMemory implements Exchange for elements without pointers. It ignores parts if this rank has a problem.

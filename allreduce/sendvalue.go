@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/sys/gobvalue"
 )
 
 // A value travels as one message of bytes, so that receives from AnySource in several goroutines cannot separate it
@@ -17,7 +19,7 @@ const (
 	valueFollows   = 'v'
 	problemFollows = 'p'
 
-	// maxValueMessage leaves ample room for what precedes the encoding; see maxTypeName.
+	// maxValueMessage leaves ample room for what precedes the encoding, because the length of a label is limited.
 	maxValueMessage = MaxValueSize + 4<<10
 )
 
@@ -28,8 +30,8 @@ const (
 // If the value cannot be encoded, SendValue sends the error in its place. Both SendValue and the matching RecvValue then
 // return [ErrInvalid], and the group remains usable. After an invalid peer or tag, nothing is sent.
 func SendValue[T any](ctx context.Context, g *Group, value T, peer, tag int) error {
-	header := fmt.Appendf(nil, "%s%s\x00", valueMagic, valueTypeOf[T]().label)
-	message, problem := appendValue(append(header, valueFollows), value)
+	header := fmt.Appendf(nil, "%s%s\x00", valueMagic, gobvalue.TypeOf[T]().Label)
+	message, problem := gobvalue.Append(append(header, valueFollows), value)
 	if problem != nil {
 		message = append(header, problemFollows)
 		message = append(message, problemText(problem)...)
@@ -59,12 +61,12 @@ func RecvValue[T any](ctx context.Context, g *Group, source, tag int) (T, Status
 		return zero, Status{}, err
 	}
 
-	data, err := g.openValueMessage(message, status.Source, valueTypeOf[T]())
+	data, err := g.openValueMessage(message, status.Source, gobvalue.TypeOf[T]())
 	if err != nil {
 		return zero, status, err
 	}
 
-	value, problem := decodeValue[T](data)
+	value, problem := gobvalue.Decode[T](data)
 	if problem != nil {
 		return zero, status, g.problemError("recvvalue", g.rank, problem)
 	}
@@ -72,10 +74,10 @@ func RecvValue[T any](ctx context.Context, g *Group, source, tag int) (T, Status
 }
 
 // openValueMessage returns the encoding in a message from source, which must hold a value of type want.
-func (g *Group) openValueMessage(message []byte, source int, want *valueType) ([]byte, error) {
+func (g *Group) openValueMessage(message []byte, source int, want *gobvalue.Type) ([]byte, error) {
 	mismatch := func(got string) error {
 		return g.abortBecauseOf(source, fmt.Errorf("%w: rank %d called recvvalue with %s, but rank %d sent %s",
-			ErrMismatch, g.member(g.rank).LaunchRank, want.label, g.member(source).LaunchRank, got))
+			ErrMismatch, g.member(g.rank).LaunchRank, want.Label, g.member(source).LaunchRank, got))
 	}
 
 	rest, isValue := bytes.CutPrefix(message, []byte(valueMagic))
@@ -83,7 +85,7 @@ func (g *Group) openValueMessage(message []byte, source int, want *valueType) ([
 	switch {
 	case !isValue || len(body) == 0:
 		return nil, mismatch("a message without SendValue")
-	case string(label) != want.label:
+	case string(label) != want.Label:
 		return nil, mismatch(fmt.Sprintf("%.*s", maxProblemText, label))
 	case body[0] != valueFollows:
 		return nil, g.problemError("recvvalue", source, errors.New(string(body[1:])))

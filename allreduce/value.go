@@ -3,13 +3,15 @@ package allreduce
 import (
 	"context"
 	"fmt"
+	"reflect"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/gobvalue"
 )
 
 // MaxValueSize is the length in bytes of the longest encoding of a Go value, and of the longest part in an
 // [Exchange]. A longer one results in [ErrInvalid] before any receiver has allocated memory for it.
-const MaxValueSize = 1 << 30
+const MaxValueSize = gobvalue.MaxSize
 
 // BroadcastValue returns a copy of root's value on every rank. The other ranks ignore their value argument. T and
 // root must be the same on all ranks.
@@ -47,7 +49,7 @@ func BroadcastValue[T any](ctx context.Context, g *Group, value T, root int) (T,
 	var data []byte
 	problem := c.checkRoot()
 	if g.rank == root {
-		data, problem = appendValue(nil, value)
+		data, problem = gobvalue.Append(nil, value)
 	}
 	lengths, err := c.announce(ctx, len(data), problem)
 	if err != nil {
@@ -59,7 +61,7 @@ func BroadcastValue[T any](ctx context.Context, g *Group, value T, root int) (T,
 		return zero, err
 	}
 
-	result, problem := decodeValue[T](data)
+	result, problem := gobvalue.Decode[T](data)
 	if _, err := c.announce(ctx, 0, problem); err != nil {
 		return zero, err
 	}
@@ -77,7 +79,7 @@ func GatherValue[T any](ctx context.Context, g *Group, value T, root int) ([]T, 
 	var data []byte
 	problem := c.checkRoot()
 	if problem == nil {
-		data, problem = appendValue(nil, value)
+		data, problem = gobvalue.Append(nil, value)
 	}
 	lengths, err := c.announce(ctx, len(data), problem)
 	if err != nil {
@@ -88,7 +90,7 @@ func GatherValue[T any](ctx context.Context, g *Group, value T, root int) ([]T, 
 	if err != nil {
 		return nil, err
 	}
-	return decodeTogether(ctx, c, encoded, decodeValue[T])
+	return decodeTogether(ctx, c, encoded, gobvalue.Decode[T])
 }
 
 // AllGatherValue returns copies of the values of all ranks, indexed by rank, on every rank. The rules and errors
@@ -99,7 +101,7 @@ func GatherValue[T any](ctx context.Context, g *Group, value T, root int) ([]T, 
 func AllGatherValue[T any](ctx context.Context, g *Group, value T) ([]T, error) {
 	c := newValueCall[T](g, wire.AllGatherValue, 0)
 
-	data, problem := appendValue(nil, value)
+	data, problem := gobvalue.Append(nil, value)
 	lengths, err := c.announce(ctx, len(data), problem)
 	if err != nil {
 		return nil, err
@@ -109,7 +111,36 @@ func AllGatherValue[T any](ctx context.Context, g *Group, value T) ([]T, error) 
 	if err != nil {
 		return nil, err
 	}
-	return decodeTogether(ctx, c, encoded, decodeValue[T])
+	return decodeTogether(ctx, c, encoded, gobvalue.Decode[T])
+}
+
+// MarshalValue returns the encoding with which [BroadcastValue] would send the target of pointer, so that a program can
+// store a value or send it as bytes. If the value would not arrive whole, the error gives the path of the part that
+// would be lost.
+func MarshalValue(pointer any) ([]byte, error) {
+	v := reflect.ValueOf(pointer)
+	if v.Kind() != reflect.Pointer || v.IsNil() {
+		return nil, fmt.Errorf("%w: MarshalValue: got a %T, want a non-nil pointer", ErrInvalid, pointer)
+	}
+	return gobvalue.AppendFrom(nil, v)
+}
+
+// UnmarshalValue replaces the target of pointer with the value that [MarshalValue] has encoded, in this or an earlier
+// release. It also accepts a stream of [encoding/gob] with one value. After an error, the target is unchanged.
+//
+// The encoding does not identify its type. The caller must make sure that pointer has the type that MarshalValue got.
+func UnmarshalValue(data []byte, pointer any) error {
+	v := reflect.ValueOf(pointer)
+	if v.Kind() != reflect.Pointer || v.IsNil() {
+		return fmt.Errorf("%w: UnmarshalValue: got a %T, want a non-nil pointer", ErrInvalid, pointer)
+	}
+
+	decoded := reflect.New(v.Type().Elem())
+	if err := gobvalue.DecodeInto(data, decoded); err != nil {
+		return err
+	}
+	v.Elem().Set(decoded.Elem())
+	return nil
 }
 
 // decodeTogether decodes what this rank has received from each rank. It returns nil if encoded is nil. If any rank

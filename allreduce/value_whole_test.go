@@ -488,3 +488,25 @@ func TestRandomValuesArriveWholeOrNameTheField(t *testing.T) {
 		return nil
 	}))
 }
+
+func TestMarshalValue(t *testing.T) {
+	type options struct {
+		Dropout *float64
+		Layers  int
+		hidden  int
+	}
+	data, err := allreduce.MarshalValue(&options{Dropout: new(0.0)})
+	require.NoError(t, err)
+
+	got := options{Layers: 3}
+	require.Error(t, allreduce.UnmarshalValue(data[:len(data)-1], &got))
+	assert.Equal(t, options{Layers: 3}, got)
+	require.NoError(t, allreduce.UnmarshalValue(data, &got))
+	assert.Equal(t, options{Dropout: new(0.0)}, got)
+
+	_, err = allreduce.MarshalValue(&options{hidden: 1})
+	assert.ErrorContains(t, err, "value.hidden")
+	_, err = allreduce.MarshalValue(got)
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorIs(t, allreduce.UnmarshalValue(data, nil), allreduce.ErrInvalid)
+}

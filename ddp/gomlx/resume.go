@@ -47,9 +47,9 @@ import (
 // nothing, because the job has already made those calls. Changes to the stores are undone on arrival. For that
 // purpose, the rank keeps a copy of the state in host memory until then.
 //
-// The values must change alike on all ranks, which is checked in each step. They are copied with encoding/gob, so
-// the fields of a struct must be exported, and pointers among them must be nil at first. A field that later points
-// to a zero number, boolean or string causes [allreduce.ErrInvalid], because its copy would be nil. Copying replaces
+// The values must change alike on all ranks, which is checked in each step. They are copied as by
+// [allreduce.BroadcastValue], and a value that would not arrive whole causes [allreduce.ErrInvalid]. In addition, the
+// fields of a struct must be exported, and pointers among them must be nil at first. Copying replaces
 // slices and maps. Of a store's hyperparameters, the state includes booleans, numbers, strings and slices of those.
 //
 // The state includes the learning rate, so a restart keeps a rate that a hook has lowered. To let a later launch

@@ -7,6 +7,9 @@ import (
 	"math"
 	"reflect"
 	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 // values holds the pointers that the program has passed to Resume.
@@ -18,7 +21,7 @@ type encodedValue struct {
 	Data []byte
 }
 
-// checkValue returns an error unless encoding/gob can copy all that pointer refers to.
+// checkValue returns an error unless all that pointer refers to can be restored.
 func checkValue(pointer any) error {
 	v := reflect.ValueOf(pointer)
 	if v.Kind() != reflect.Pointer || v.IsNil() {
@@ -31,17 +34,14 @@ func checkValue(pointer any) error {
 		return fmt.Errorf("it holds a %v, whose target would not be restored; declare that pointer itself", inner)
 	}
 
-	_, err := encode(pointer)
+	_, err := allreduce.MarshalValue(pointer)
 	return err
 }
 
 func (list values) encode() ([]encodedValue, error) {
 	encoded := make([]encodedValue, len(list))
 	for i, pointer := range list {
-		data, err := encode(pointer.Interface())
-		if err == nil {
-			err = findLoss(pointer)
-		}
+		data, err := allreduce.MarshalValue(pointer.Interface())
 		if err != nil {
 			return nil, invalidf("declared value %d: %v", i+1, err)
 		}
@@ -50,90 +50,26 @@ func (list values) encode() ([]encodedValue, error) {
 	return encoded, nil
 }
 
-// findLoss returns an error that names a field of v which encoding/gob omits although it is not zero. Unlike
-// describeType, it looks at the current contents: at pointers, and at the values in interfaces.
-func findLoss(v reflect.Value) error {
-	if !v.IsValid() || encodesItself(v.Type()) {
-		return nil
-	}
-
-	switch v.Kind() {
-	case reflect.Pointer, reflect.Interface:
-		return findLoss(v.Elem())
-	case reflect.Slice, reflect.Array, reflect.Map:
-		if v.Type().Elem().Kind() <= reflect.Complex128 {
-			return nil
-		}
-		for _, element := range v.Seq2() {
-			if err := findLoss(element); err != nil {
-				return err
-			}
-		}
-	case reflect.Struct:
-		for f, value := range v.Fields() {
-			switch {
-			case value.IsZero():
-			case !isCopied(f):
-				return notCopiedError(f)
-			case pointsToOmitted(value):
-				return fmt.Errorf("field %s points to a zero value, and would be nil after a restart; "+
-					"declare the value itself, and a boolean that says whether it is set", f.Name)
-			default:
-				if err := findLoss(value); err != nil {
-					return err
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// pointsToOmitted reports whether field is a pointer to a value that encoding/gob omits from a struct.
-func pointsToOmitted(field reflect.Value) bool {
-	target := field
-	for target.Kind() == reflect.Pointer && !target.IsNil() {
-		target = target.Elem()
-	}
-
-	switch kind := target.Kind(); {
-	case field.Kind() != reflect.Pointer || kind == reflect.Struct || kind == reflect.Array:
-		return false
-	case kind == reflect.Slice:
-		return target.Len() == 0
-	}
-	return target.IsZero()
-}
-
-// isCopied reports whether encoding/gob copies f.
-func isCopied(f reflect.StructField) bool {
-	return f.IsExported() && f.Type.Kind() != reflect.Func && f.Type.Kind() != reflect.Chan
-}
-
-func notCopiedError(f reflect.StructField) error {
-	return fmt.Errorf("field %s would not be copied; declare only exported fields that hold data", f.Name)
-}
-
 // decode sets the values from the result of encode in another process. After an error, it has changed none.
 func (list values) decode(encoded []encodedValue) error {
 	if len(encoded) != len(list) {
 		return fmt.Errorf("the state has %d values, but the program declares %d", len(encoded), len(list))
 	}
 
-	// Decode into new values. encoding/gob omits fields that are zero, so decoding into the program's values would
-	// leave their old contents in such fields.
+	// Decode into new values, so that an error leaves those of the program as they are.
 	decoded := make(values, len(list))
 	for i, pointer := range list {
 		if own := typeOf(pointer); own != encoded[i].Type {
 			return fmt.Errorf("value %d is a %s in the state, but a %s in the program", i+1, encoded[i].Type, own)
 		}
 		decoded[i] = reflect.New(pointer.Type().Elem())
-		if err := decode(encoded[i].Data, decoded[i].Interface()); err != nil {
+		if err := allreduce.UnmarshalValue(encoded[i].Data, decoded[i].Interface()); err != nil {
 			return fmt.Errorf("value %d: %w", i+1, err)
 		}
 	}
 
 	for i, pointer := range list {
-		if hash(pointer) != hash(decoded[i]) { // keep an equal value, whose slices and maps the program may share
+		if exactHash(pointer) != exactHash(decoded[i]) { // keep an equal value, whose slices and maps the program may share
 			pointer.Elem().Set(decoded[i].Elem())
 		}
 	}
@@ -144,7 +80,7 @@ func (list values) decode(encoded []encodedValue) error {
 func (list values) checksum() uint32 {
 	var sum uint64
 	for i, pointer := range list {
-		sum += combine(uint64(i), hash(pointer))
+		sum += combine(uint64(i), exactHash(pointer))
 	}
 	return uint32(sum ^ sum>>32)
 }
@@ -199,9 +135,79 @@ func appendFields(fields []field, name string, v reflect.Value) []field {
 	return fields
 }
 
-// hash returns the same result for values that encoding/gob treats as equal. Hashing the encoding would not
+// exactHash returns the same result for a value and its decoded copy, and distinguishes the values that arrive
+// differently.
+func exactHash(v reflect.Value) uint64 { return combine(hash(v), hashForm(v)) }
+
+// hashForm covers what hash ignores: whether a pointer, slice or map is nil, the type in an interface, the sign of a
+// zero, and the zone of a time.
+func hashForm(v reflect.Value) (sum uint64) {
+	if v.Type().PkgPath() != "" && encodesItself(v.Type()) {
+		if zone := zoneOf(v); zone != time.UTC && zone != time.Local { // the local zone may arrive as one without a name
+			return hashBytes([]byte(zone.String()))
+		}
+		return 0
+	}
+
+	const notNil = 1
+	switch v.Kind() {
+	case reflect.Float32, reflect.Float64:
+		return math.Float64bits(v.Float())
+	case reflect.Complex64, reflect.Complex128:
+		return combine(math.Float64bits(real(v.Complex())), math.Float64bits(imag(v.Complex())))
+	case reflect.Pointer, reflect.Interface:
+		if !v.IsNil() {
+			return combine(hashBytes([]byte(v.Elem().Type().String())), hashForm(v.Elem()))
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if v.Field(i).CanInterface() {
+				sum = combine(sum, hashForm(v.Field(i)))
+			}
+		}
+	case reflect.Slice, reflect.Array:
+		if v.Kind() == reflect.Slice && !v.IsNil() {
+			sum = notNil
+			if v.Type().Elem().Kind() <= reflect.Complex128 { // hash covers all bits of the elements
+				return sum
+			}
+		}
+		for i := range v.Len() {
+			sum = combine(sum, hashForm(v.Index(i)))
+		}
+	case reflect.Map:
+		if !v.IsNil() {
+			sum = notNil
+		}
+		for key, element := range v.Seq2() {
+			sum += combine(exactHash(key), hashForm(element))
+		}
+	}
+	return sum
+}
+
+// zoneOf returns the zone of v if it is a time or embeds one, and otherwise UTC.
+func zoneOf(v reflect.Value) *time.Location {
+	if v.Kind() != reflect.Struct {
+		return time.UTC
+	}
+	if t, isTime := reflect.TypeAssert[time.Time](v); isTime {
+		return t.Location()
+	}
+
+	for f, value := range v.Fields() {
+		if f.Anonymous && f.IsExported() && encodesItself(f.Type) {
+			return zoneOf(value)
+		}
+	}
+	return time.UTC
+}
+
+// hash returns the same result for values that encoding/gob alone treats as equal. Hashing the encoding would not
 // work, because gob lists the entries of a map in random order. Zero and empty values have the hash 0, since
 // gob omits them.
+//
+// Checkpoints hold the hashes of fields, so hash is part of their format.
 func hash(v reflect.Value) uint64 {
 	switch kind := v.Kind(); {
 	case v.IsZero():
@@ -308,8 +314,8 @@ func typeOf(pointer reflect.Value) string {
 
 // describeType returns a description of the structure of t. Comparing descriptions detects that a declared type
 // has changed, which encoding/gob would not: it ignores the fields that only one side has. describeType returns
-// an error for a field that gob would silently omit. enclosing holds the types that contain t, to end the
-// recursion.
+// an error for a field that gob skips even while that field is zero, so that Resume fails and not a later checkpoint.
+// enclosing holds the types that contain t, to end the recursion. Checkpoints hold the description.
 func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, error) {
 	if encodesItself(t) || enclosing[t] {
 		return t.Name(), nil
@@ -328,8 +334,8 @@ func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, erro
 		parts = []reflect.Type{t.Key(), t.Elem()}
 	case reflect.Struct:
 		for f := range t.Fields() {
-			if !isCopied(f) {
-				return "", notCopiedError(f)
+			if !f.IsExported() || f.Type.Kind() == reflect.Func || f.Type.Kind() == reflect.Chan {
+				return "", fmt.Errorf("field %s would not be copied; declare only exported fields that hold data", f.Name)
 			}
 			names = append(names, f.Name+" ")
 			parts = append(parts, f.Type)

@@ -20,6 +20,10 @@ type (
 		Best    float64
 		History []float32
 	}
+	option struct {
+		Rate  *float64
+		Extra any
+	}
 	progress struct {
 		Epoch  int
 		Scores scores
@@ -39,14 +43,16 @@ var distinctValues = [][]any{
 	{false, true},
 	{0, 1, -1, 1 << 32, 1<<32 + 1},
 	{0.0, 1.0, math.Inf(1), math.NaN()},
+	{scores{}, scores{Best: math.Copysign(0, -1)}, scores{History: []float32{}}},
+	{option{}, option{Rate: new(0.0)}, option{Rate: new(0.5)}, option{Extra: 0}, option{Extra: ""}, option{Extra: int8(0)}},
 	{0i, 1i, 1 + 0i},
 	{"", "a", "b", "\x00"},
-	{[]int{}, []int{0}, []int{0, 0}, []int{1, 2}, []int{2, 1}},
+	{[]int(nil), []int{}, []int{0}, []int{0, 0}, []int{1, 2}, []int{2, 1}},
 	{indices(nil), indices{0}, indices{1}},
 	{[2]int{}, [2]int{0, 1}, [2]int{1, 0}},
 	{[]string{}, []string{""}, []string{"a", "b"}, []string{"ab", ""}},
 	{[][]int{}, [][]int{{}}, [][]int{{1}, {}}, [][]int{{}, {1}}},
-	{map[string]int{}, map[string]int{"": 0}, map[string]int{"a": 1, "b": 2, "c": 3}, map[string]int{"a": 2, "b": 1, "c": 3}},
+	{map[string]int(nil), map[string]int{}, map[string]int{"": 0}, map[string]int{"a": 1, "b": 2, "c": 3}, map[string]int{"a": 2, "b": 1, "c": 3}},
 	{map[int][]int{1: {}}, map[int][]int{2: nil}, map[int][]int{1: {0}}},
 	{
 		progress{Scores: scores{History: []float32{}}},
@@ -55,7 +61,10 @@ var distinctValues = [][]any{
 		progress{Scores: scores{History: []float32{0}}},
 		progress{Next: &progress{Epoch: 1}},
 	},
-	{time.Time{}, time.Unix(1, 0), time.Unix(1, 1), time.Now()},
+	{
+		time.Time{}, time.Unix(1, 0), time.Unix(1, 1), time.Now(),
+		time.Unix(1, 0).In(time.FixedZone("A", 3600)), time.Unix(1, 0).In(time.FixedZone("B", 3600)),
+	},
 	{*big.NewInt(0), *big.NewInt(1), *big.NewInt(-1), *new(big.Int).Lsh(big.NewInt(1), 100)},
 }
 
@@ -71,13 +80,10 @@ func TestChecksumChangesWithTheValue(t *testing.T) {
 }
 
 func TestChecksumSurvivesACopy(t *testing.T) {
-	// encoding/gob omits these fields, so they arrive as zero values.
-	negativeZero := math.Copysign(0, -1)
-	omitted := []any{scores{Best: negativeZero}, scores{Best: 1}}
 	emptied := new(big.Int).Sub(big.NewInt(1), big.NewInt(1))
 	zeros := []any{*emptied, big.Int{}, *big.NewInt(1)}
 
-	for _, row := range append(distinctValues, omitted, zeros) {
+	for _, row := range append(distinctValues, zeros) {
 		for _, value := range row {
 			source := declare(value)
 			encoded, err := source.encode()
@@ -90,6 +96,14 @@ func TestChecksumSurvivesACopy(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Checkpoints hold these hashes.
+func TestHashesOfFieldsAreStable(t *testing.T) {
+	for _, f := range append(declare(option{Rate: new(0.0), Extra: 0}), declare([]int{})...).fields() {
+		assert.Zero(t, f.Hash, f.Name)
+	}
+	assert.EqualValues(t, 7, declare(option{Extra: 7}).fields()[1].Hash)
 }
 
 func TestFailedDecodeChangesNothing(t *testing.T) {
@@ -121,18 +135,22 @@ func TestValuesThatWouldLoseData(t *testing.T) {
 		Extra  any
 	}
 	type private struct{ Shown, hidden int }
+	type stamped struct {
+		time.Time
+		Epoch int
+	}
 	gob.Register(private{})
 
 	for message, value := range map[string]any{
-		"field Loss points to a zero value": []best{{Loss: new(0.0)}},
-		"field hidden would not be copied":  best{Extra: private{hidden: 1}},
+		"value.Epoch: the field would be lost":        stamped{Time: time.Unix(1, 0), Epoch: 1},
+		"value.Extra.hidden: the field is unexported": best{Extra: private{hidden: 1}},
 	} {
 		_, err := declare(value).encode()
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
 		assert.ErrorContains(t, err, message)
 	}
 
-	whole := best{Loss: new(0.5), Scores: new(scores), Extra: private{Shown: 1}}
+	whole := best{Loss: new(0.0), Scores: new(scores), Extra: private{Shown: 1}}
 	encoded, err := declare(whole).encode()
 	require.NoError(t, err)
 	target := declare(best{})

@@ -1,4 +1,4 @@
-package allreduce
+package gobvalue
 
 import (
 	"errors"
@@ -25,7 +25,7 @@ const (
 var (
 	errTooDeep  = fmt.Errorf("it is nested more than %d levels deep", maxNesting)
 	errTooLarge = fmt.Errorf("the encoding would have more than %d bytes (MaxValueSize); "+
-		"data that several pointers or slices share is encoded once for each", MaxValueSize)
+		"data that several pointers or slices share is encoded once for each", MaxSize)
 
 	errUnexported = errors.New("the field is unexported and not zero, so it would be lost; " +
 		"export it, clear it, or give its struct the methods GobEncode and GobDecode")
@@ -37,7 +37,7 @@ var (
 // A valueWalk decides whether a value can arrive whole, and builds the [patch] that it needs for that. The time
 // for a walk depends on the value's size in memory, and not on that of its encoding.
 //
-// It also rejects a value that contains itself, is nested too deeply, or must exceed MaxValueSize. On the first two,
+// It also rejects a value that contains itself, is nested too deeply, or must exceed MaxSize. On the first two,
 // gob would overflow the stack, which ends the process and cannot be recovered. The third can take gob forever,
 // because it follows every path to shared data. A chain of 50 nodes, each with two pointers to the next, has 2^50 paths.
 type valueWalk struct {
@@ -46,7 +46,7 @@ type valueWalk struct {
 	depth     int                // the levels that lead to the part that is being visited
 	isOpen    map[reference]bool // the references on that path that could be part of a cycle
 	finished  map[reference]finding
-	isLabeled map[*valueType]bool // the types in interfaces for which a patch has the label
+	isLabeled map[*Type]bool // the types in interfaces for which a patch has the label
 }
 
 // A finding is what a walk has learned about a part of a value.
@@ -68,7 +68,7 @@ func (f *finding) add(index int, part finding, minBytes int64) error {
 		f.bytes++
 	}
 
-	if f.bytes > MaxValueSize {
+	if f.bytes > MaxSize {
 		return errTooLarge
 	}
 	return nil
@@ -107,14 +107,14 @@ func referenceOf(v reflect.Value) (ref reference, levels int) {
 func (w *valueWalk) run(v reflect.Value) (*patch, error) {
 	w.isOpen = map[reference]bool{}
 	w.finished = map[reference]finding{}
-	w.isLabeled = map[*valueType]bool{}
+	w.isLabeled = map[*Type]bool{}
 
 	f, err := w.visitRoot(v, describeType(v.Type()))
 	return f.patch, err
 }
 
 // visitRoot visits the whole value, or what an interface holds. Only there can the walk meet an unchecked type.
-func (w *valueWalk) visitRoot(v reflect.Value, typ *valueType) (finding, error) {
+func (w *valueWalk) visitRoot(v reflect.Value, typ *Type) (finding, error) {
 	if !typ.isSupported {
 		return finding{}, checkType(v.Type(), map[reflect.Type]bool{})
 	}
@@ -123,7 +123,7 @@ func (w *valueWalk) visitRoot(v reflect.Value, typ *valueType) (finding, error) 
 
 // visit examines v, whose type is typ. isField reports whether v is a field of a struct, or the target of such a
 // field. gob omits these if they are zero.
-func (w *valueWalk) visit(v reflect.Value, typ *valueType, isField bool) (finding, error) {
+func (w *valueWalk) visit(v reflect.Value, typ *Type, isField bool) (finding, error) {
 	if typ.own != nil {
 		return w.visitOwnEncoding(v, typ, isField)
 	}
@@ -163,7 +163,7 @@ func (w *valueWalk) visit(v reflect.Value, typ *valueType, isField bool) (findin
 	return finding{}, nil
 }
 
-func (w *valueWalk) visitPointer(v reflect.Value, typ *valueType, isField bool) (finding, error) {
+func (w *valueWalk) visitPointer(v reflect.Value, typ *Type, isField bool) (finding, error) {
 	if v.IsNil() && isField {
 		return finding{}, nil
 	}
@@ -182,7 +182,7 @@ func (w *valueWalk) visitPointer(v reflect.Value, typ *valueType, isField bool) 
 }
 
 // visitReference visits what a pointer, slice, map or interface refers to, unless the walk remembers it.
-func (w *valueWalk) visitReference(v reflect.Value, typ *valueType, isField bool) (finding, error) {
+func (w *valueWalk) visitReference(v reflect.Value, typ *Type, isField bool) (finding, error) {
 	// A part that was visited before may lie deeper on this path. The finding for any other part is still zero.
 	ref, levels := referenceOf(v)
 	f, isFinished := w.finished[ref]
@@ -215,7 +215,7 @@ func (w *valueWalk) visitReference(v reflect.Value, typ *valueType, isField bool
 	return f, nil
 }
 
-func (w *valueWalk) visitTarget(v reflect.Value, typ *valueType, isField bool) (finding, error) {
+func (w *valueWalk) visitTarget(v reflect.Value, typ *Type, isField bool) (finding, error) {
 	switch v.Kind() {
 	case reflect.Slice:
 		return w.visitElements(v, typ)
@@ -228,7 +228,7 @@ func (w *valueWalk) visitTarget(v reflect.Value, typ *valueType, isField bool) (
 	}
 }
 
-func (w *valueWalk) visitFields(v reflect.Value, typ *valueType) (finding, error) {
+func (w *valueWalk) visitFields(v reflect.Value, typ *Type) (finding, error) {
 	total := finding{bytes: 1} // a byte ends the struct
 	for i, fieldType := range typ.parts() {
 		if fieldType == nil {
@@ -257,7 +257,7 @@ func skippedFieldError(t reflect.Type, i int) error {
 	return inField(t, i, errUnexported)
 }
 
-func (w *valueWalk) visitElements(v reflect.Value, typ *valueType) (finding, error) {
+func (w *valueWalk) visitElements(v reflect.Value, typ *Type) (finding, error) {
 	elemType := typ.parts()[0]
 	if isScalar(v.Type().Elem().Kind()) && elemType.own == nil {
 		return finding{bytes: int64(v.Len())}, nil
@@ -276,7 +276,7 @@ func (w *valueWalk) visitElements(v reflect.Value, typ *valueType) (finding, err
 	return total, nil
 }
 
-func (w *valueWalk) visitEntries(v reflect.Value, typ *valueType) (finding, error) {
+func (w *valueWalk) visitEntries(v reflect.Value, typ *Type) (finding, error) {
 	var total finding
 	for entry := v.MapRange(); entry.Next(); {
 		f, err := w.visitEntry(entry.Key(), entry.Value(), typ)
@@ -296,7 +296,7 @@ func (w *valueWalk) visitEntries(v reflect.Value, typ *valueType) (finding, erro
 }
 
 // visitEntry visits an entry of a map of type typ.
-func (w *valueWalk) visitEntry(key, elem reflect.Value, typ *valueType) (finding, error) {
+func (w *valueWalk) visitEntry(key, elem reflect.Value, typ *Type) (finding, error) {
 	if holdsPointer(key) {
 		return finding{}, inKey(errPointerKey)
 	}
@@ -344,7 +344,7 @@ func (w *valueWalk) visitHeld(v reflect.Value) (finding, error) {
 	base, pointers := stripPointers(held.Type())
 	if typ.isDeclared && !w.isLabeled[typ] {
 		w.isLabeled[typ] = true
-		total.needPatch().Name = describeType(base).label
+		total.needPatch().Name = describeType(base).Label
 	}
 	if total.patch != nil || registered != held.Type() {
 		total.needPatch().Detail = pointers
@@ -354,7 +354,7 @@ func (w *valueWalk) visitHeld(v reflect.Value) (finding, error) {
 
 // checkRegistration returns the type that gob decodes for the interface v, or an error unless a patch can turn that
 // type into the one that v holds, which typ describes.
-func checkRegistration(v reflect.Value, typ *valueType) (reflect.Type, error) {
+func checkRegistration(v reflect.Value, typ *Type) (reflect.Type, error) {
 	held := v.Elem().Type()
 	registered, err := registeredType(v.Elem(), typ)
 	switch {
@@ -370,7 +370,7 @@ func checkRegistration(v reflect.Value, typ *valueType) (reflect.Type, error) {
 	return registered, nil
 }
 
-func (w *valueWalk) visitOwnEncoding(v reflect.Value, typ *valueType, isField bool) (finding, error) {
+func (w *valueWalk) visitOwnEncoding(v reflect.Value, typ *Type, isField bool) (finding, error) {
 	if typ.own.needsAddress && !v.CanAddr() {
 		return finding{}, fmt.Errorf("%v can encode itself in a map or an interface only through a pointer; use *%[1]v", v.Type())
 	}
@@ -385,7 +385,7 @@ func (w *valueWalk) visitOwnEncoding(v reflect.Value, typ *valueType, isField bo
 }
 
 // timePatch returns the patch for v, which encodes itself, if it is a time or embeds one.
-func timePatch(v reflect.Value, typ *valueType) *patch {
+func timePatch(v reflect.Value, typ *Type) *patch {
 	if v.Type() == timeType {
 		t, _ := reflect.TypeAssert[time.Time](v)
 		return zonePatch(t)

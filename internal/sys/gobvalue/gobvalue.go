@@ -1,4 +1,8 @@
-package allreduce
+// Package gobvalue encodes Go values with encoding/gob so that they arrive whole or not at all.
+//
+// gob silently omits or changes parts of some values, such as an unexported field or a pointer to zero. This package
+// restores the parts that it can, and returns an error with the path of any other part.
+package gobvalue
 
 import (
 	"bytes"
@@ -10,17 +14,25 @@ import (
 	"sync"
 )
 
-// appendValue appends the encoding of value to data, or returns an error unless value would arrive whole.
+// MaxSize is the length in bytes of the longest encoding. Programs know it as allreduce.MaxValueSize.
+const MaxSize = 1 << 30
+
+// Append appends the encoding of value to data, or returns an error unless value would arrive whole.
 //
 // The encoding is a gob stream that stands alone, with the descriptions of its types. It holds the value and, if gob
 // would change that value, a [patch].
-func appendValue[T any](data []byte, value T) (_ []byte, err error) {
-	defer explainFailure[T]("encode", &err)
+func Append[T any](data []byte, value T) ([]byte, error) {
+	return AppendFrom(data, reflect.ValueOf(&value))
+}
+
+// AppendFrom is like [Append] for the target of pointer.
+func AppendFrom(data []byte, pointer reflect.Value) (_ []byte, err error) {
+	defer explainFailure("encode", pointer.Type().Elem(), &err)
 	registerJSONTypes()
 
 	// gob gets a pointer, which preserves T if it is an interface, and lets gob call methods with pointer receivers.
 	// It must not get a pointer to a pointer, because it panics on some of those, such as **big.Int.
-	v := reflect.ValueOf(&value)
+	v := pointer
 	if v.Elem().Kind() == reflect.Pointer {
 		v = v.Elem()
 	}
@@ -42,30 +54,35 @@ func appendValue[T any](data []byte, value T) (_ []byte, err error) {
 		}
 	}
 
-	if length := buffer.Len() - len(data); length > MaxValueSize {
-		return nil, fmt.Errorf("the encoding has %d bytes, want at most %d (MaxValueSize)", length, MaxValueSize)
+	if length := buffer.Len() - len(data); length > MaxSize {
+		return nil, fmt.Errorf("the encoding has %d bytes, want at most %d (MaxValueSize)", length, MaxSize)
 	}
 	return buffer.Bytes(), nil
 }
 
-// decodeValue decodes the result of appendValue. It decodes into a new variable, because gob leaves a field
-// untouched if the sender's is zero.
-func decodeValue[T any](data []byte) (value T, err error) {
-	defer explainFailure[T]("decode", &err)
+// Decode decodes the result of [Append]. It also accepts a plain gob stream with one value.
+func Decode[T any](data []byte) (value T, err error) {
+	err = DecodeInto(data, reflect.ValueOf(&value))
+	return value, err
+}
+
+// DecodeInto is like [Decode] for the target of pointer. The target must be zero, because gob leaves a field untouched
+// if the sender's is zero.
+func DecodeInto(data []byte, pointer reflect.Value) (err error) {
+	defer explainFailure("decode", pointer.Type().Elem(), &err)
 	registerJSONTypes()
 
 	reader := bytes.NewReader(data)
 	decoder := gob.NewDecoder(reader) // does not read ahead, because reader is an io.ByteReader
-	if err := decoder.Decode(&value); err != nil || reader.Len() == 0 {
-		return value, err
+	if err := decoder.DecodeValue(pointer); err != nil || reader.Len() == 0 {
+		return err
 	}
 
 	var p patch
 	if err := decoder.Decode(&p); err != nil {
-		return value, err
+		return err
 	}
-	err = p.apply(reflect.ValueOf(&value).Elem(), decoder)
-	return value, err
+	return p.apply(pointer.Elem(), decoder)
 }
 
 // registerJSONTypes registers the types that encoding/json stores in an interface, and that gob does not know.
@@ -81,7 +98,7 @@ var registerJSONTypes = sync.OnceFunc(func() {
 
 // registeredType returns the type that gob decodes for an interface that holds v. gob ignores pointers when it looks
 // up a type, so the result is T or *T, whichever the program has registered. typ describes the type of v.
-func registeredType(v reflect.Value, typ *valueType) (reflect.Type, error) {
+func registeredType(v reflect.Value, typ *Type) (reflect.Type, error) {
 	if known := typ.registered.Load(); known != nil {
 		return known.(reflect.Type), nil
 	}
@@ -125,11 +142,11 @@ func catchPanic(f func() error) (err error) {
 // explainFailure adds the action and the type to *err. It must be deferred, because it also turns a panic into an
 // error. gob panics for some values and passes on the panics of the program's methods, and the other ranks must
 // learn of both.
-func explainFailure[T any](action string, err *error) {
+func explainFailure(action string, t reflect.Type, err *error) {
 	if recovered := recover(); recovered != nil {
 		*err = fmt.Errorf("panic: %v", recovered)
 	}
 	if *err != nil {
-		*err = fmt.Errorf("cannot %s %.*s: %w", action, maxTypeName, reflect.TypeFor[T](), *err)
+		*err = fmt.Errorf("cannot %s %.*s: %w", action, maxTypeName, t, *err)
 	}
 }

@@ -1,4 +1,4 @@
-package allreduce
+package gobvalue
 
 import (
 	"encoding/gob"
@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// A patch tells the receiver how to restore what gob changes in a value. It is part of the wire format.
+// A patch tells the receiver how to restore what gob changes in a value. It is part of the wire format, and of
+// the checkpoints of ddp/gomlx.
 //
 // Patches form a tree with the shape of the value, but only with the branches that lead to a change. Suppose that
 // field 2 of a struct is a slice of options, and that field 0 of its element 5 points to false. gob omits that
@@ -167,7 +168,7 @@ func (p *patch) applyToInterface(v reflect.Value, decoder *gob.Decoder) error {
 	}
 
 	base, pointers := stripPointers(v.Elem().Type())
-	if own := describeType(base).label; p.Name != "" && p.Name != own {
+	if own := describeType(base).Label; p.Name != "" && p.Name != own {
 		return fmt.Errorf("the sender has %s, but the receiver has %s; define the type alike in both programs", p.Name, own)
 	}
 

@@ -1,4 +1,4 @@
-package allreduce
+package gobvalue
 
 import (
 	"fmt"
@@ -10,16 +10,16 @@ import (
 	"sync/atomic"
 )
 
-// A valueType describes the Go type of a value that ranks exchange, and how gob treats it.
+// A Type describes the Go type of a value that ranks exchange, and how gob treats it.
 //
 // gob accepts any two structs that have a field in common, and ignores their other fields. The ranks therefore compare
-// their types themselves. id and label are part of the wire format.
-type valueType struct {
-	id    uint64 // a hash of the name and the structure
-	label string // the name and the id, since two programs may give different types the same name
+// their types themselves. ID and Label are part of the wire format.
+type Type struct {
+	ID    uint64 // a hash of the name and the structure
+	Label string // the name and the ID, since two programs may give different types the same name
 
-	// layout has an id and a label that also cover the fields that gob skips, for an Exchange that copies memory.
-	layout *valueType
+	// Layout has an ID and a Label that also cover the fields that gob skips, for an Exchange that copies memory.
+	Layout *Type
 
 	// isUnbounded reports whether the type allows values of any depth, because it contains itself or an interface.
 	// Only such a value can have a cycle.
@@ -35,7 +35,7 @@ type valueType struct {
 	own *ownEncoding
 	// parts returns the descriptions of the types that partsOf returns. They are computed on first use, because
 	// a type can contain itself.
-	parts func() []*valueType
+	parts func() []*Type
 	// registered caches the result of registeredType.
 	registered atomic.Value
 }
@@ -43,30 +43,30 @@ type valueType struct {
 // maxTypeName limits the name in a label. The name of an anonymous struct lists all its fields.
 const maxTypeName = 200
 
-var valueTypes sync.Map // reflect.Type to *valueType
+var valueTypes sync.Map // reflect.Type to *Type
 
-// valueTypeOf returns the description of T.
-func valueTypeOf[T any]() *valueType { return describeType(reflect.TypeFor[T]()) }
+// TypeOf returns the description of T.
+func TypeOf[T any]() *Type { return describeType(reflect.TypeFor[T]()) }
 
 // describeType returns the description of t, computing it on first use.
-func describeType(t reflect.Type) *valueType {
+func describeType(t reflect.Type) *Type {
 	if cached, ok := valueTypes.Load(t); ok {
-		return cached.(*valueType)
+		return cached.(*Type)
 	}
 
 	typ := new(typeWalk).describe(t)
-	typ.layout = (&typeWalk{isLayout: true}).describe(t)
+	typ.Layout = (&typeWalk{isLayout: true}).describe(t)
 	typ.isSupported = checkType(t, map[reflect.Type]bool{}) == nil
 	typ.own = ownEncodingOf(t)
-	typ.parts = sync.OnceValue(func() []*valueType { return describeParts(t) })
+	typ.parts = sync.OnceValue(func() []*Type { return describeParts(t) })
 
 	cached, _ := valueTypes.LoadOrStore(t, typ)
-	return cached.(*valueType)
+	return cached.(*Type)
 }
 
-func describeParts(t reflect.Type) []*valueType {
+func describeParts(t reflect.Type) []*Type {
 	parts := partsOf(t)
-	described := make([]*valueType, len(parts))
+	described := make([]*Type, len(parts))
 	for i, part := range parts {
 		if part != nil {
 			described[i] = describeType(part)
@@ -169,20 +169,20 @@ type typeWalk struct {
 
 	out    io.Writer
 	isOpen map[reflect.Type]bool // true while a type is being visited, and false afterward
-	typ    *valueType
+	typ    *Type
 }
 
 // describe returns a description with the id and label of t, and with what t contains.
-func (w *typeWalk) describe(t reflect.Type) *valueType {
+func (w *typeWalk) describe(t reflect.Type) *Type {
 	hash := fnv.New64a()
 	w.out = hash
-	w.typ = new(valueType)
+	w.typ = new(Type)
 	w.isOpen = map[reflect.Type]bool{}
 	w.visit(t)
 
 	typ := w.typ
-	typ.id = hash.Sum64()
-	typ.label = fmt.Sprintf("%.*s (hash %016x)", maxTypeName, t, typ.id)
+	typ.ID = hash.Sum64()
+	typ.Label = fmt.Sprintf("%.*s (hash %016x)", maxTypeName, t, typ.ID)
 	return typ
 }
 
