@@ -95,10 +95,12 @@ type Restorer interface {
 // Tensors is a [State] whose arrays never move. If an update allocates new ones, implement State instead.
 // Convert Tensors to State once, or pass its address, to avoid an allocation in each step.
 //
-// The job detects arrays that have moved. If arrays that appear to be weights have not changed since the first step,
-// although a [Reducer] has computed gradients for them, [Job.Checkpoint] returns [allreduce.ErrInvalid] and a joining
-// rank gets [allreduce.ErrMismatch]. If the weights are frozen on purpose, implement State, which is not checked in
-// this way.
+// If arrays that appear to be weights have not changed since the first step, although a [Reducer] has computed gradients
+// for them, [Job.Checkpoint] returns [allreduce.ErrInvalid] and a joining rank gets [allreduce.ErrMismatch]. If the weights
+// are frozen on purpose, or a checkpoint may precede their first update, implement State, which is not checked in this way.
+//
+// This check finds only some arrays that have moved. It misses an array that has changed before it moved, an array of
+// the optimizer, and weights for which another array of the same size changes, such as their momentum.
 type Tensors []Tensor
 
 // Tensors returns t.

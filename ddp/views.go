@@ -12,8 +12,8 @@ import (
 )
 
 // staleAdvice follows the description of a stale tensor.
-const staleAdvice = "has not changed despite nonzero gradients; if its array has moved or is frozen, " +
-	"implement ddp.State with a method that returns the current arrays, instead of using ddp.Tensors"
+const staleAdvice = "has not changed despite nonzero gradients; if its array has moved, is frozen or has had no effective update " +
+	"yet, as in a warm-up, implement ddp.State with a method that returns the current arrays, instead of using ddp.Tensors"
 
 // A viewWatch notices when a state of type Tensors is stale: it refers to arrays that the program no longer
 // uses, as when an optimizer allocates new weights in each update. The old arrays never change and are equal on
