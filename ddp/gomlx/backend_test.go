@@ -538,7 +538,7 @@ func TestDeclaredInterfaceWithUnexportedField(t *testing.T) {
 		best = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
 		err := p.iteration(span(0, 4))
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
-		assert.ErrorContains(t, err, "field measured would not be copied")
+		assert.ErrorContains(t, err, "value.measured: the field is unexported")
 	})
 }
 
