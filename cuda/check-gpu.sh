@@ -65,7 +65,7 @@ finish
 
 # The doctor runs alone, because it also judges speed. Its deadline leaves time to kill it.
 deadline=285
-start doctor ringo doctor --full -np 2 -J "$logs/doctor.json"
+start doctor ringo doctor --full -np 2 -e 4M -J "$logs/doctor.json"
 finish
 
 echo "$failures checks failed, in $SECONDS s"
