@@ -52,7 +52,10 @@ var distinctValues = [][]any{
 	{[2]int{}, [2]int{0, 1}, [2]int{1, 0}},
 	{[]string{}, []string{""}, []string{"a", "b"}, []string{"ab", ""}},
 	{[][]int{}, [][]int{{}}, [][]int{{1}, {}}, [][]int{{}, {1}}},
-	{map[string]int(nil), map[string]int{}, map[string]int{"": 0}, map[string]int{"a": 1, "b": 2, "c": 3}, map[string]int{"a": 2, "b": 1, "c": 3}},
+	{
+		map[string]int(nil), map[string]int{}, map[string]int{"": 0},
+		map[string]int{"a": 1, "b": 2, "c": 3}, map[string]int{"a": 2, "b": 1, "c": 3},
+	},
 	{map[int][]int{1: {}}, map[int][]int{2: nil}, map[int][]int{1: {0}}},
 	{
 		progress{Scores: scores{History: []float32{}}},
