@@ -37,22 +37,13 @@ func SameCounts(a, b []int) bool {
 	return b != nil && slices.Equal(a, b)
 }
 
-// The parameters of 64-bit FNV.
-const (
-	fnvOffset = 14695981039346656037
-	fnvPrime  = 1099511628211
-)
-
-// mix extends the hash h by a word, with a variant of FNV-1a.
-func mix(h, word uint64) uint64 {
-	h = (h ^ word) * fnvPrime
-	return h ^ h>>32 // multiplication carries only upward, so let the high bits affect the low ones
-}
+// fnvOffset is the initial hash of 64-bit FNV.
+const fnvOffset = 14695981039346656037
 
 func hashCounts(counts []int) uint64 {
 	h := uint64(fnvOffset)
 	for _, count := range counts {
-		h = mix(h, uint64(count))
+		h = wire.Mix(h, uint64(count))
 	}
 	return h
 }

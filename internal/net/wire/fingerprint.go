@@ -155,10 +155,12 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 // HashLengths returns the hash of a call, given the Hash of its fingerprint without the sequence number and the lengths.
 // That part rarely changes between calls, so it is hashed only once.
 func HashLengths(hash, bytes uint64, countsHash uint32) uint64 {
+	return Mix(Mix(hash, bytes), uint64(countsHash))
+}
+
+// Mix extends the hash h by a word, with a variant of 64-bit FNV-1a.
+func Mix(h, word uint64) uint64 {
 	const fnvPrime = 1099511628211
-	for _, length := range [...]uint64{bytes, uint64(countsHash)} {
-		hash = (hash ^ length) * fnvPrime
-		hash ^= hash >> 32 // multiplication carries only upward, so let the high bits affect the low ones
-	}
-	return hash
+	h = (h ^ word) * fnvPrime
+	return h ^ h>>32 // multiplication carries only upward, so let the high bits affect the low ones
 }
