@@ -46,7 +46,7 @@ func (d *device) DefaultStreamEvent() reduce.Event {
 	return defaultStreamEvent{device: d, number: number, err: err}
 }
 
-// IsThreadCapturing serves accel.IsThreadCapturing.
+// IsThreadCapturing reports whether the calling thread is capturing a graph; see checkThreadNotCapturing.
 func (d *device) IsThreadCapturing() bool {
 	err := d.do("cuEventQuery", func() error { return checkThreadNotCapturing(d.defaultStream.probe) })
 	return errors.Is(err, accel.ErrCaptured)

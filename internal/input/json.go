@@ -29,7 +29,7 @@ func DecodeJSON(text []byte, v any) error {
 	return checkKeys(text, v)
 }
 
-// UnmarshalJSON is like [DecodeJSON] for a format of which v has only a part, so it skips unknown keys.
+// UnmarshalJSON is like [DecodeJSON], but skips unknown keys. Use it if v declares only some fields of a format.
 func UnmarshalJSON(text []byte, v any) error {
 	if err := json.Unmarshal(text, v); err != nil {
 		return err

@@ -56,7 +56,8 @@ func (m *matcher) openRound() {
 	}
 }
 
-// closeRound is called at the end of each step. Between steps, no peer counts as busy because of a round.
+// closeRound ends the reading for a round at the end of a step. An open round would keep every peer that has sent nothing
+// active, and the poller would never become idle.
 func (m *matcher) closeRound() {
 	if m.round.open {
 		m.round.open = false

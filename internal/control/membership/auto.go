@@ -87,7 +87,8 @@ func originOf(process uint64, c *Config) uint64 {
 	return origin
 }
 
-// noteWorkers completes last, the record that marks the run in t as finished, if that is a run of workers.
+// noteWorkers sets Finishers and Stragglers in last, the record that marks the run in t as finished. It does nothing
+// unless the members are workers.
 //
 // Further workers may be on their way to the run: one for each place that was empty at the end, and one for each worker
 // that has failed and is being restarted. The two kinds are mostly the same workers, so the larger number counts.

@@ -31,7 +31,7 @@ func AppendFrom(data []byte, pointer reflect.Value) (_ []byte, err error) {
 	registerJSONTypes()
 
 	// gob gets a pointer, which preserves T if it is an interface, and lets gob call methods with pointer receivers.
-	// It must not get a pointer to a pointer, because it panics on some of those, such as **big.Int.
+	// If T is a pointer already, pass the value itself, because gob panics on some double pointers, such as **big.Int.
 	v := pointer
 	if v.Elem().Kind() == reflect.Pointer {
 		v = v.Elem()
