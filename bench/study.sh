@@ -115,53 +115,6 @@ study_overview() {
   go run ./bench/internal/shares out/results/overview.svg "${reports[@]}"
 }
 
-# compare_between_sites NAME SIZE SITES OPTIONS measures Ringo with and without zone labels, next to a ring. SITES has
-# a digit for each host, and OPTIONS describes the uplinks between the sites.
-compare_between_sites() {
-  # The size is part of the reports' file names, because one network is measured with several sizes.
-  study=$study-$2 compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,labels \
-    --emulate "${#3},sites=$3,$4" --gbit 0.3 --latency 500us
-}
-
-# two and three zones with a slow or a fast uplink, next to a forced ring and MPI (16 min)
-study_sites() {
-  local slow=uplink=0.075,distance=12ms fast=uplink=0.3,distance=12ms
-
-  compare_between_sites "2+2 hosts and slow uplink" 4M 0011 $slow
-  compare_between_sites "2+2+2 hosts and slow uplink" 4M 001122 $slow
-
-  local size
-  for size in 1M 4M 16M; do
-    compare_between_sites "2+2 hosts and fast uplink" $size 0011 $fast
-  done
-  compare_between_sites "3+2 hosts and fast uplink" 4M 00011 $fast
-  compare_between_sites "4+4 hosts and fast uplink" 4M 00001111 $fast
-  for size in 4M 16M; do
-    compare_between_sites "2+2+2 hosts and fast uplink" $size 001122 $fast
-  done
-}
-
-# time_two_racks CALLS [VARIABLE=VALUE] prints the median time of CALLS AllReduces in two labeled racks.
-time_two_racks() {
-  env "${@:2}" go test -count 1 -v $e2e/linerate -run TestLineRate/8x1-two-racks -calls "$1" |
-    awk '/of line rate/ { print $3, $4 }'
-}
-
-# two labeled racks whose CPUs cannot fill the links, next to a forced ring (root; under 5 min)
-study_linerate() {
-  make -s setup FOR=gate
-
-  # Ringo tries more connections at the start of a job, so compare short jobs with longer ones.
-  echo "| calls | Ringo with labels | forced ring |"
-  echo "|---|---|---|"
-  local calls labels ring
-  for calls in 15 15 15 100 100 100; do
-    labels=$(time_two_racks $calls)
-    ring=$(time_two_racks $calls RINGO_ALGORITHM=allreduce:ring)
-    echo "| $calls | $labels | $ring |"
-  done
-}
-
 # compare_precision NAME SIZE TYPE [FLAG] measures an AllReduce next to Gloo's, and the error of a quantized one.
 compare_precision() {
   compare_on_network "$1" "$2" gloo --only default --emulate 8 --gbit 0.2 --latency 750us -d "${@:3}"

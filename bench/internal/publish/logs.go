@@ -60,18 +60,6 @@ func (s *scanner) scan(line string) bool {
 
 // logFormats holds the tables of the studies that do not print Markdown.
 var logFormats = map[string][]logFormat{
-	"sites": {{
-		columns:  "network | Ringo | Ringo with labels | forced ring | Open MPI",
-		row:      "$network | $ringo | $labels | $ring | $mpi",
-		headings: []string{`^== (?P<network>.*)`},
-		patterns: []string{
-			`^\| allreduce\S+ \| Ringo \| (?P<ringo>\S+ \S+)`,
-			`^\| allreduce\S+ \| forced labels \| (?P<labels>\S+ \S+)`,
-			`^\| allreduce\S+ \| forced ring \| (?P<ring>\S+ \S+)`,
-			`^\| allreduce\S+ \| openmpi \S+ \| (?P<mpi>\S+ \S+)`,
-			`^- rank 0:`,
-		},
-	}},
 	"bytes": {{
 		columns:  "sum | Ringo | Gloo | error of quantization",
 		row:      "$sum | $ringo | $gloo | $error",
