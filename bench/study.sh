@@ -185,26 +185,21 @@ study_charlm() {
   measure "${charlm[@]}" -bench CharLMFailures -benchtime 1x
 }
 
-# compare_hints CLUSTER MIX LOAD JOBS POLICIES simulates 20 traces.
+# compare_hints CLUSTER MIX LOAD JOBS POLICY simulates 20 traces.
 compare_hints() {
   echo "== $1, $2, load $3"
   GOGC=400 go run ./cmd/ringsim compare --seed 2001 --seeds 20 --restart 30s --cluster "examples/clusters/$1.yaml" \
     --generate "$2,load=$3,jobs=$4" --policy "$5"
 }
 
-# simulated hints, the best rule without hints and a free network (5 min)
+# simulated hints, the best rule without hints and a free network (under 5 min)
 study_hints() {
-  compare_hints small-racks gangs 0.6 2000 fifo
-  compare_hints small-racks gangs 0.75 2000 fifo-backfill,tiresias
-  compare_hints medium-racks gangs 0.6 2000 fifo
+  compare_hints small-racks gangs 0.75 2000 fifo-backfill
   compare_hints medium-racks gangs 0.7 2000 slurm
-  compare_hints medium-racks gangs 0.75 2000 fifo-backfill,srtf,las,tiresias
-  compare_hints racks multi 0.6 2000 fifo
-  compare_hints racks multi 0.7 2000 fifo-backfill,tiresias
+  compare_hints racks multi 0.7 2000 fifo-backfill
   compare_hints racks philly 0.7 10000 fifo
-  compare_hints racks philly 0.8 10000 fifo-backfill,las
+  compare_hints racks philly 0.8 10000 fifo-backfill
   compare_hints flat philly 0.7 10000 fifo
-  compare_hints ethernet modern 0.6 4000 fifo
   compare_hints ethernet modern 0.7 4000 fifo-backfill
 }
 
