@@ -66,14 +66,16 @@ study_crowded() {
 # 256 MiB on eight emulated hosts, next to MPI and Gloo (25 min, 17 GiB)
 study_ring() {
   # 56 Gbit/s and 2 µs, slowed down until two cores can carry all eight links.
-  compare_on_hosts openmpi,mpich,gloo,baidu --gbit 0.3 --latency 375us --sizes 256M \
+  # The other libraries do not encrypt.
+  RINGO_PLAINTEXT=true compare_on_hosts openmpi,mpich,gloo,baidu --gbit 0.3 --latency 375us --sizes 256M \
     --only default,default+huge,ring+eager1m+huge,ring+ucx128k+huge,in-place
 }
 
 # the gradients of ResNet-50 on eight emulated hosts, next to MPI (17 min)
 study_gradients() {
   # 25 Gbit/s and 50 µs, about 80 times slower.
-  compare_on_hosts openmpi,mpich --gbit 0.3 --latency 4ms -C gradients,fused \
+  # The other libraries do not encrypt.
+  RINGO_PLAINTEXT=true compare_on_hosts openmpi,mpich --gbit 0.3 --latency 4ms -C gradients,fused \
     --only default,ring+eager1m+huge,ucx128k+huge,ring+ucx128k+huge
 }
 
