@@ -44,7 +44,8 @@ func (op Op) Wide() Op { return op.withPrecision(wide) }
 // Suppose that there are n ranks, and that S is the sum over the ranks of the largest magnitude in a block. The
 // error of a sum in that block is then at most S·((1+1/253)ⁿ-1), or about S·n/253, plus the final rounding to the
 // element type. Among subnormal numbers, each rank can add twice the smallest float32 to the error. The typical
-// error is far less: for normally distributed values, it is 1.5% of the result on 8 ranks, and 3.7% on 64.
+// error is far less. For normally distributed values, it is a few percent of the result, and grows with the number of
+// ranks. "arbench --quantized" measures it, and docs/performance.md has a figure.
 //
 // A NaN or an infinity in an input makes its whole block of the result NaN. So does a sum that overflows float32. A
 // result of float16 may become infinite if it is within the error of the largest finite value.
