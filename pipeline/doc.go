@@ -39,9 +39,12 @@
 //
 //   - Package pipeline/internal/steps runs the direct algorithms, which are the default within a host, and
 //     small calls between hosts. A forced ring, and GPUs that read each other's memory, use the progress loop.
+//   - A short job within a host skips the steps, and runs as a script (pipeline/internal/intranode/script.go). A
+//     script sends the rank's chunks straight to the ranks that need them, receives theirs, and reduces them.
 //   - The progress loop (progress.go, loop.go) runs the five stages for everything else.
 //
-// Jobs of both kinds can overlap; see [Runner.Start] (overlap.go). The progress loop then advances all of them.
+// Jobs with steps and jobs with the five stages can overlap; see [Runner.Start] (overlap.go). The progress loop then
+// advances all of them. Scripts have a queue of their own, and overlap only with other scripts.
 //
 // # Terms
 //
