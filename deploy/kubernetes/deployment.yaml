@@ -51,6 +51,7 @@ spec:
   template:
     metadata: {labels: {app: workers}}
     spec:
+      terminationGracePeriodSeconds: 300 # time to finish a step and write a checkpoint after SIGTERM
       containers:
         - name: worker
           image: registry.example/train

@@ -19,6 +19,7 @@ spec:
     spec:
       subdomain: myjob
       restartPolicy: Never
+      terminationGracePeriodSeconds: 300 # time to finish a step and write a checkpoint after SIGTERM
       containers:
         - name: rank
           image: registry.example/train

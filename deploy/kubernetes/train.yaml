@@ -57,6 +57,7 @@ spec:
   template:
     spec:
       restartPolicy: Never
+      terminationGracePeriodSeconds: 300 # time to finish a step and write a checkpoint after SIGTERM
       containers:
         - name: rank
           image: registry.example/train
