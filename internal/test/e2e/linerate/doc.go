@@ -1,3 +1,3 @@
-// Package linerate measures how well the default algorithms use the network between emulated hosts:
-// the bytes that the NICs count, and the share of a shaped link's rate. It contains only tests.
+// Package linerate checks that the default algorithms can reach the line rate between emulated hosts, by comparing
+// the bytes that the NICs count with the lower bound. It contains only tests.
 package linerate

@@ -1,7 +1,6 @@
 package linerate
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -15,15 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
-var (
-	calls     = flag.Int("calls", 0, "measure the share of the line rate as the median of this many calls")
-	mebibytes = flag.Int("mib", 8, "message size in MiB")
-)
-
-// The rate of all NICs and uplinks.
 const (
-	linkRate       = "1gbit"
-	bytesPerSecond = 1e9 / 8
+	linkRate     = "1gbit" // of all NICs and uplinks
+	messageBytes = 8 << 20
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, measureOperations)) }
@@ -33,7 +26,7 @@ func TestBytesSent(t *testing.T) {
 	testenv.Long(t)
 	for _, l := range layouts {
 		t.Run(l.name, func(t *testing.T) {
-			for _, r := range l.run(t, 1, "allreduce", "allreduce-bf16", "reducescatter", "allgather", "broadcast") {
+			for _, r := range l.run(t, "allreduce", "allreduce-bf16", "reducescatter", "allgather", "broadcast") {
 				limit := 1.1 // 10% for headers and acknowledgments
 				if r.Operation == "allreduce-bf16" {
 					limit = 1.55 // partial sums travel as float32, so half of the traffic doubles
@@ -44,22 +37,6 @@ func TestBytesSent(t *testing.T) {
 				assert.GreaterOrEqual(t, ratio, 1.0, r.Operation)
 				assert.LessOrEqual(t, ratio, limit, r.Operation)
 			}
-		})
-	}
-}
-
-// TestLineRate prints measurements and has no threshold.
-func TestLineRate(t *testing.T) {
-	if *calls == 0 {
-		t.Skip("needs an idle machine; run make study NAME=linerate")
-	}
-	require.NoError(t, testhosts.CheckSupport())
-
-	for _, l := range layouts {
-		t.Run(l.name, func(t *testing.T) {
-			r := l.run(t, *calls, "allreduce")[0]
-			idealSeconds := l.minimumBytes(r.Operation) / bytesPerSecond
-			fmt.Printf("%-16s %-21s %6.1f ms %5.1f%% of line rate\n", l.name, r.Algorithm, 1000*r.Seconds, 100*idealSeconds/r.Seconds)
 		})
 	}
 }
@@ -81,11 +58,9 @@ var layouts = []layout{
 
 func (l layout) hosts() int { return slices.Max(l.hostOf) + 1 }
 
-func messageBytes() int { return *mebibytes << 20 }
-
 // minimumBytes returns the lower bound on the bytes that the busiest host sends.
 func (l layout) minimumBytes(operation string) float64 {
-	whole := float64(messageBytes())
+	whole := float64(messageBytes)
 	sharesOfOtherHosts := whole * (1 - 1/float64(l.hosts()))
 
 	switch operation {
@@ -99,11 +74,11 @@ func (l layout) minimumBytes(operation string) float64 {
 }
 
 // run measures the operations on a new network and returns a result for each.
-func (l layout) run(t *testing.T, calls int, operations ...string) []result {
+func (l layout) run(t *testing.T, operations ...string) []result {
 	n := testhosts.New(t, l.hosts())
 	require.NoError(t, n.Racks(l.racks, linkRate, linkRate))
 
-	p := plan{Operations: operations, Bytes: messageBytes(), Calls: calls}
+	p := plan{Operations: operations, Bytes: messageBytes}
 	j := harness.NewTestJob(t, "linerate", p, harness.HostsByIndex(n, l.hostOf)...)
 	j.Variables = harness.RingoVariables
 	j.InheritEnv = true

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/report/quantile"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -17,15 +16,13 @@ import (
 type plan struct {
 	Operations []string // keys of newRequests
 	Bytes      int      // of the larger buffer
-	Calls      int      // of each operation, in addition to one for warming up
 }
 
 // A result describes one call of an operation.
 type result struct {
 	Operation string
 	Algorithm string
-	Seconds   float64 // on the slowest rank
-	BytesSent int64   // by the busiest host
+	BytesSent int64 // by the busiest host
 }
 
 // measureOperations is the workload. It uses the default configuration and ordinary slices.
@@ -43,7 +40,7 @@ func measureOperations(ctx context.Context, w *harness.Worker, p plan) error {
 
 	requests := newRequests(p.Bytes, g.Size())
 	for _, name := range p.Operations {
-		r, err := measure(ctx, g, requests[name], p.Calls)
+		r, err := measure(ctx, g, requests[name])
 		if err != nil {
 			return err
 		}
@@ -68,56 +65,45 @@ func newRequests(bytes, ranks int) map[string]allreduce.Request {
 	}
 }
 
-// measure returns the median time of the calls, and the fewest bytes because retransmissions add to them.
-func measure(ctx context.Context, g *allreduce.Group, request allreduce.Request, calls int) (result, error) {
+// measure returns the fewest bytes of two calls, because retransmissions add to them.
+func measure(ctx context.Context, g *allreduce.Group, request allreduce.Request) (result, error) {
 	choice, err := g.Explain(request)
 	if err != nil {
 		return result{}, err
 	}
 
-	const warmUps = 1
-	seconds := make([]float64, warmUps+calls)
-	sent := make([]int64, warmUps+calls)
-	for i := range seconds {
-		seconds[i], sent[i], err = measureCall(ctx, g, request)
+	sent := make([]int64, 2)
+	for i := range sent {
+		sent[i], err = measureCall(ctx, g, request)
 		if err != nil {
 			return result{}, err
 		}
 	}
 
-	if err := allreduce.AllReduce(ctx, g, seconds, reduce.Max); err != nil {
-		return result{}, err
-	}
 	if err := allreduce.AllReduce(ctx, g, sent, reduce.Max); err != nil {
 		return result{}, err
 	}
-	return result{
-		Algorithm: choice.Algorithm,
-		Seconds:   quantile.Of(seconds[warmUps:], 0.5),
-		BytesSent: slices.Min(sent),
-	}, nil
+	return result{Algorithm: choice.Algorithm, BytesSent: slices.Min(sent)}, nil
 }
 
-// measureCall returns the time of one call on this rank and the bytes that its host sent. The barriers
-// keep the traffic of all ranks on the host between the two readings of the counter.
-func measureCall(ctx context.Context, g *allreduce.Group, request allreduce.Request) (seconds float64, sent int64, err error) {
+// measureCall returns the bytes that this rank's host sent in one call. The barriers keep the traffic of all
+// ranks on the host between the two readings of the counter.
+func measureCall(ctx context.Context, g *allreduce.Group, request allreduce.Request) (int64, error) {
 	before, err := testhosts.BytesSent()
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	if err := g.Barrier(ctx); err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 
-	start := time.Now()
 	if err := g.Do(ctx, request); err != nil {
-		return 0, 0, err
+		return 0, err
 	}
-	seconds = time.Since(start).Seconds()
 
 	if err := g.Barrier(ctx); err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	after, err := testhosts.BytesSent()
-	return seconds, int64(after - before), err
+	return int64(after - before), err
 }
