@@ -1,9 +1,9 @@
-# The runner that .ci/run and .ci/full share.
+# The runner that .ci/run, .ci/full and .ci/release share.
 #
 # A check is a function check_NAME. It fails if any of its commands does, but the remaining commands still
 # run. The shell does not report a failure on the left of && or ||, so write one command per line.
 #
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2034 # the scripts use these variables
 set -uo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/env"
 script=$(realpath "$0")
@@ -20,7 +20,7 @@ trap 'rm -rf "$results"' EXIT
 trap 'exit 130' INT
 
 # The caller's settings must not skip tests, ignore failures or change the library's defaults.
-unset MAKEFLAGS $(compgen -e RINGO_ | grep -Ev '^RINGO_(TEST_SEED|TEST_EMULATOR|GUEST_PORT)$')
+unset MAKEFLAGS $(compgen -e RINGO_ | grep -Ev '^RINGO_(TEST_SEED|TEST_EXHAUSTIVE|TEST_EMULATOR|GUEST_PORT)$')
 export CGO_ENABLED=1
 
 # A test that lacks a capability fails. The exceptions exist only on Soft-RoCE and the fake CUDA driver,
@@ -29,6 +29,15 @@ export RINGO_TEST_REQUIRE=all,-rdma,-cuda,-fakecuda
 
 # The etcd client and gRPC take long to link, so only the checks of etcd override this tag.
 export GOFLAGS="-buildvcs=false -tags=noetcd"
+
+# The linker spends 40% of its time on DWARF, and the compiler and vet up to a third on garbage collection.
+# Neither flag changes the keys of packages in the build cache, or how the tests run.
+GOFLAGS+=" -ldflags=-w '-toolexec=env GOGC=400'"
+
+# setup PART... installs what a check needs beyond the gate, or ends the check.
+setup() {
+  make -s setup FOR="$*" || exit
+}
 
 # go_test ARGUMENT... runs tests without using cached results, and fails if a pattern selects none. The
 # linter runs vet.
@@ -157,13 +166,35 @@ report() {
   exit $status
 }
 
-# The functions below run in both scripts: in .ci/full with a new seed and with limits on real time.
+# run_in_order ARGUMENT... runs the selected checks one at a time, and reports their results.
+run_in_order() {
+  select_checks "$@"
+  setup gate
+
+  local name
+  for name in $checks; do
+    run_check "$name"
+  done
+  report
+}
+
+# The rest is what several scripts run: the gate with a fixed seed, and the others with a new seed and with limits
+# on real time.
+
+# The packages of the GoMLX module, except for test, which needs the launcher.
+gomlx_packages=(. ./examples/... ./internal/...)
+
+# The tests of emulated clusters that are too slow for the gate.
+longest_cluster_tests='^TestDriverCalls$|^TestLossOfOneGPU$'
+all_types_on_gpudirect='^TestGPUDirect$/all_types'
 
 # test_units FLAG... runs the unit tests, and shares their binaries with make test.
 test_units() {
-  go_test "$@" -ldflags=-w -o out/test/ $(unit_packages ./...)
-  go_test "$@" -parallel 4 -ldflags=-w -o out/test/cmd/ $(unit_packages ./cmd/...)
+  go_test "$@" -o out/test/ $(unit_packages ./...)
+  go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
 }
+
+race_packages=(./allreduce/... ./pipeline/... ./transport/... ./rendezvous ./internal/control/rdzv ./ddp)
 
 # Omitting DWARF shortens the build.
 race_flags=(-race -gcflags=all=-dwarf=false)

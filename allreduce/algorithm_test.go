@@ -132,8 +132,8 @@ func TestDefaultOrderIsReproducible(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	for name, configure := range sampleMap(rnd, 2, topologies()) {
-		for _, ranks := range sampleCostly(rnd, 1, []int{3, 4, 7}) {
-			sizes := sampleCostly(rnd, 2, []int{50, 3000, 30_011, 300_007})
+		for _, ranks := range testenv.Sample(rnd, 1, []int{3, 4, 7}) {
+			sizes := testenv.Sample(rnd, 2, []int{50, 3000, 30_011, 300_007})
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				var firstSums sync.Map
 				for run := range 3 {

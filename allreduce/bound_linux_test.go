@@ -42,7 +42,7 @@ func readKiB(t *testing.T, path, field string) int {
 // TestMemoryBound measures the memory that groups hold after reductions of buffers that are larger
 // than the bound. Groups keep their scratch memory, so this is also the peak.
 func TestMemoryBound(t *testing.T) {
-	needExhaustive(t)
+	testenv.Costly(t)
 	if testenv.Race {
 		t.Skip("the race detector needs memory of its own")
 	}

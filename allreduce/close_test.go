@@ -23,8 +23,8 @@ func TestCloseAfterCollective(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for transportName, launch := range sampleLaunchers(t, launchersWithVerbs()) {
 		for _, name := range collectiveNames {
-			counts := sampleCostly(rnd, 1, []int{1, 50_000})
-			stragglers := sampleCostly(rnd, 1, []int{0, 1, 2})
+			counts := testenv.Sample(rnd, 1, []int{1, 50_000})
+			stragglers := testenv.Sample(rnd, 1, []int{0, 1, 2})
 
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				t.Parallel()

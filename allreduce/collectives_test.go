@@ -143,7 +143,7 @@ func TestBroadcastRootReturnsEarly(t *testing.T) {
 func TestMultipleHosts(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
-	for _, sizes := range sampleCostly(testenv.Rand(t), 1, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}) {
+	for _, sizes := range testenv.Sample(testenv.Rand(t), 1, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}) {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
 				c := withAlgorithm(allreduce.Config{}, "allreduce:"+algorithm)
@@ -173,7 +173,7 @@ func TestMultipleHosts(t *testing.T) {
 // largeSumLengths returns the buffer lengths for checkLargeSums.
 func largeSumLengths(ranks int) []int {
 	slow := testenv.Race || ranks > 3
-	if !exhaustive() && slow {
+	if !testenv.Exhaustive() && slow {
 		return []int{1, 1000, 300_000}
 	}
 	return []int{1, 1000, 300_000, 5_000_000}

@@ -34,8 +34,8 @@ import (
 func TestDifferential(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for name, configure := range sampleMap(rnd, 1, topologies()) {
-		for _, order := range sampleCostly(rnd, 1, []allreduce.ReductionOrder{allreduce.AlgorithmOrder, allreduce.RankOrder}) {
-			for _, ranks := range sampleCostly(rnd, 1, []int{1, 2, 3, 4, 5, 8}) {
+		for _, order := range testenv.Sample(rnd, 1, []allreduce.ReductionOrder{allreduce.AlgorithmOrder, allreduce.RankOrder}) {
+			for _, ranks := range testenv.Sample(rnd, 1, []int{1, 2, 3, 4, 5, 8}) {
 				c := allreduce.Config{ReductionOrder: order}
 				c.Tuning.SubChunk = pick(rnd, 0, 0, 20_000)
 				c.Tuning.Depth = pick(rnd, 0, 1)
@@ -218,7 +218,7 @@ func (gen *generator) float() float64 {
 // every protocol gets its share.
 func (gen *generator) elementCount(elementSize int) int {
 	largest := 1 << 20
-	if !exhaustive() {
+	if !testenv.Exhaustive() {
 		largest = 200_000
 	}
 	if testenv.Race {

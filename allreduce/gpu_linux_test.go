@@ -27,17 +27,17 @@ func TestDeviceBuffers(t *testing.T) {
 	rnd := testenv.Rand(t)
 	leak.Check(t)
 	sizes := []int{0, 1, 50_003, 300_001}
-	if !exhaustive() {
+	if !testenv.Exhaustive() {
 		sizes = []int{0, 1, 300_001}
 	}
 
 	sampledRanks := map[string]int{"tcp": 2, "inproc": 3} // and shm is skipped
 	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 3} {
-			if !exhaustive() && ranks != sampledRanks[name] {
+			if !testenv.Exhaustive() && ranks != sampledRanks[name] {
 				continue
 			}
-			for _, odd := range sampleCostly(rnd, 1, []oddity{noOddity, hostRank0, privateRank0, hostDst}) {
+			for _, odd := range testenv.Sample(rnd, 1, []oddity{noOddity, hostRank0, privateRank0, hostDst}) {
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
 					c := using(driver())
 					c.Tuning.SubChunk = 8 << 10
@@ -446,12 +446,12 @@ func TestGPUPaths(t *testing.T) {
 	// Other combinations, like those skipped below, would be slow and redundant.
 	algorithmsByRanks := map[int][]string{2: {"auto"}, 3: {"ring", "halving-doubling"}}
 
-	for _, ranks := range sampleCostly(rnd, 1, []int{2, 3}) {
+	for _, ranks := range testenv.Sample(rnd, 1, []int{2, 3}) {
 		for _, path := range sample(rnd, 1, []string{"direct", "staged", "tcp"}) {
-			oddities := sampleCostly(rnd, 1, []oddity{privateRank0, hostRank0, hostDst})
+			oddities := testenv.Sample(rnd, 1, []oddity{privateRank0, hostRank0, hostDst})
 			for _, odd := range append(oddities, noOddity) {
 				for _, algorithm := range algorithmsByRanks[ranks] {
-					skipOddities := path == "tcp" || !exhaustive() && algorithm == "halving-doubling"
+					skipOddities := path == "tcp" || !testenv.Exhaustive() && algorithm == "halving-doubling"
 					if skipOddities && odd != noOddity {
 						continue
 					}
@@ -471,7 +471,7 @@ func checkGPUPath(t *testing.T, ranks int, path string, odd oddity, algorithm st
 	}
 	c.Tuning.SubChunk = 8 << 10
 	n := 100_003
-	if !exhaustive() {
+	if !testenv.Exhaustive() {
 		n /= 4
 	}
 
@@ -525,10 +525,10 @@ func TestDeviceSegments(t *testing.T) {
 func TestDeviceHosts(t *testing.T) {
 	rnd := testenv.Rand(t)
 	leak.Check(t)
-	for _, hosts := range sampleCostly(rnd, 1, [][]int{{2, 2}, {3, 1}}) {
+	for _, hosts := range testenv.Sample(rnd, 1, [][]int{{2, 2}, {3, 1}}) {
 		for _, path := range sample(rnd, 1, []string{"direct", "tcp", "host-reduce"}) {
 			for _, odd := range []oddity{noOddity, privateRank0, hostRank0} {
-				if !exhaustive() && odd != noOddity && hosts[1] == 1 {
+				if !testenv.Exhaustive() && odd != noOddity && hosts[1] == 1 {
 					continue
 				}
 				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, odd), func(t *testing.T) {
@@ -546,7 +546,7 @@ func checkDeviceHosts(t *testing.T, hosts []int, path string, odd oddity) {
 			deviceCase{collective: schedule.AllReduce, n: n, inPlace: true, registered: true},
 			deviceCase{collective: schedule.AllReduce, n: n})
 	}
-	if exhaustive() && odd == noOddity {
+	if testenv.Exhaustive() && odd == noOddity {
 		cases = append(cases, deviceCase{collective: schedule.AllReduce, n: 5_000_000})
 	}
 
@@ -579,7 +579,7 @@ func TestMultipleDevicesPerRank(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	x := deviceCase{collective: schedule.AllReduce, n: 300_000}
-	for _, path := range sampleCostly(testenv.Rand(t), 1, []string{"direct", "staged", "tcp"}) {
+	for _, path := range testenv.Sample(testenv.Rand(t), 1, []string{"direct", "staged", "tcp"}) {
 		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 			firstGPUs := newDevices(t, 4)
 			secondGPUs := newDevices(t, 4)
@@ -647,7 +647,7 @@ func TestDevicesOfOneHost(t *testing.T) {
 
 func checkDevicesOfOneHost(t *testing.T, ranks int) {
 	sizes := []int{1, 1000, 20_001, 1_400_001}
-	if !exhaustive() || ranks == 1 {
+	if !testenv.Exhaustive() || ranks == 1 {
 		sizes = sizes[1:3]
 	}
 
@@ -723,7 +723,7 @@ func TestDeviceAllToAllV(t *testing.T) {
 // checkDeviceAllToAllV has one registered source and, in the long test, one that takes several windows.
 func checkDeviceAllToAllV(t *testing.T, configs []allreduce.Config, wantPath string) {
 	counts := [][]int{{5, 0, 70_000}, {3, 100, 1}, {9, 2000, 40}} // by sender and receiver
-	if exhaustive() {
+	if testenv.Exhaustive() {
 		counts[2][1] = 5 << 20
 	}
 	block := func(from, to int) []float32 { return reducetest.Noise(3*from+to, counts[from][to]) }

@@ -204,7 +204,7 @@ func TestHierarchicalCancelWhileRead(t *testing.T) {
 // TestTripIsPaidOnce runs large collectives in virtual time on links that only delay messages. Each
 // delay must move Depth sub-chunks over the busiest link, apart from one trip through all hosts.
 func TestTripIsPaidOnce(t *testing.T) {
-	needExhaustive(t)
+	testenv.Costly(t)
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}

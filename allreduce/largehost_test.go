@@ -43,7 +43,7 @@ func exactCases(rnd *rand.Rand, ranks int, collectives []schedule.Collective, co
 
 // largeCount returns count, or less if time is short. Every rank computes its expected result from all inputs.
 func largeCount(count int) int {
-	if !exhaustive() || testenv.Race {
+	if !testenv.Exhaustive() || testenv.Race {
 		return count / 8
 	}
 	return count
@@ -112,7 +112,7 @@ func TestLogarithmicBlockAlgorithms(t *testing.T) {
 // TestSmallBlocksOnManyRanks runs the default algorithms on so many ranks that those of a host send each other more
 // blocks in a round than shared memory can buffer.
 func TestSmallBlocksOnManyRanks(t *testing.T) {
-	needExhaustive(t)
+	testenv.Costly(t)
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}

@@ -23,7 +23,7 @@ func TestMatrix(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	m := matrix{rnd: rnd, collectives: schedule.Collectives(), casesPerGroup: 30}
-	if !exhaustive() || testenv.Race {
+	if !testenv.Exhaustive() || testenv.Race {
 		m.casesPerGroup = iterations(3, 6)
 	}
 
@@ -31,7 +31,7 @@ func TestMatrix(t *testing.T) {
 	sampledRanks := 1 + rnd.IntN(maxRanks) // forming the groups dominates the run time
 	for ranks := 1; ranks <= maxRanks; ranks++ {
 		small := ranks <= 4 && !testing.Short()
-		if !exhaustive() && !small && ranks != sampledRanks {
+		if !testenv.Exhaustive() && !small && ranks != sampledRanks {
 			continue
 		}
 		for name, driver := range sampleMap(rnd, 1, drivers()) {

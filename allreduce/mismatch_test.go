@@ -167,7 +167,7 @@ func TestArgumentMismatch(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for transportName, launch := range sampleLaunchers(t, launchers()) {
 		for _, name := range sample(rnd, 5, collectiveNames) {
-			for _, argument := range sampleCostly(rnd, 1, argumentsOf(name)) {
+			for _, argument := range testenv.Sample(rnd, 1, argumentsOf(name)) {
 				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
 					t.Parallel()
 					for oddRank := range 2 { // the root, and another rank
@@ -384,7 +384,7 @@ func TestMismatchAcrossAlgorithms(t *testing.T) {
 	}
 
 	for name, configure := range sorted(topologies()) {
-		for _, count := range sampleCostly(rnd, 1, counts) {
+		for _, count := range testenv.Sample(rnd, 1, counts) {
 			ranks := pick(rnd, 4, 5, 8)
 			oddRank := rnd.IntN(ranks)
 			t.Run(fmt.Sprintf("%s/P=%d/%d but %d on rank %d", name, ranks, count.common, count.odd, oddRank), func(t *testing.T) {

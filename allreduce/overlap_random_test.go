@@ -22,7 +22,7 @@ import (
 func TestRandomStartedCalls(t *testing.T) {
 	testenv.Long(t)
 	scripts := 12
-	if !exhaustive() {
+	if !testenv.Exhaustive() {
 		scripts = 2
 	}
 

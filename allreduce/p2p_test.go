@@ -166,7 +166,7 @@ func TestBatchWithBlockedPeer(t *testing.T) {
 // TestLargeBatch checks that the staging pool suffices for an exchange of unregistered buffers
 // between 40 ranks, and for a collective afterward.
 func TestLargeBatch(t *testing.T) {
-	needExhaustive(t)
+	testenv.Costly(t)
 	leak.Check(t)
 	const ranks, n = 40, 50_000
 	c := using(withPinning(inprocDriver()))

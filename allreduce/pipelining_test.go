@@ -70,13 +70,13 @@ func TestManyWindows(t *testing.T) {
 	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	layouts := [][]int{{0, 0, 1, 1}, {0, 0, 0, 1, 2, 3, 3, 3, 4, 4}, {0, 1, 2, 3, 0, 1, 2, 3}, {0, 1, 1}}
-	algorithms := sampleCostly(rnd, 2, []string{
+	algorithms := testenv.Sample(rnd, 2, []string{
 		"hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling", "recursive-doubling", "double-tree", "binomial",
 	})
 	algorithms = append(algorithms, "hierarchical", "hierarchical-pairwise", "hierarchical-flat") // in every run
 
 	for _, algorithm := range algorithms {
-		for _, hostOf := range sampleCostly(rnd, 1, layouts) {
+		for _, hostOf := range testenv.Sample(rnd, 1, layouts) {
 			if algorithm == "hierarchical-ordered" { // needs consecutive ranks on each host
 				hostOf = slices.Sorted(slices.Values(hostOf))
 			}
@@ -128,7 +128,7 @@ func TestConversionInSharedMemory(t *testing.T) {
 	prescaled := slices.DeleteFunc(cases, func(m matrixCase) bool { return !m.prescaled })
 	runCases(t, shmHostConfigs([]int{0, 0}, allreduce.Config{}), prescaled)
 
-	if !exhaustive() || testenv.Race {
+	if !testenv.Exhaustive() || testenv.Race {
 		return
 	}
 	large := conversionCases(rnd, schedule.AllReduce, 3, 2<<20)

@@ -15,7 +15,7 @@ import (
 // TestManyRanksWithPinning runs all collectives in random order over a transport that pins memory. The
 // scratch memory that one of them reserves for its peers must not starve a later one.
 func TestManyRanksWithPinning(t *testing.T) {
-	needExhaustive(t)
+	testenv.Costly(t)
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}

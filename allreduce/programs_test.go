@@ -27,12 +27,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-var programCount = flag.Int("programs", 200, "number of generated programs; -short runs a tenth")
+var programCount = flag.Int("programs", 100, "number of generated programs; -short runs a fifth")
 
 // forEachProgram runs one in every stride programs as a subtest, which can be repeated alone.
 func forEachProgram(t *testing.T, stride int, test func(*testing.T, *rand.Rand)) {
 	if testing.Short() {
-		stride *= 10
+		stride *= 5
 	}
 	seed := testenv.Seed(t)
 	for i := 0; i < *programCount; i += stride {

@@ -180,7 +180,7 @@ func TestQuantizedSums(t *testing.T) {
 	rnd := testenv.Rand(t)
 	algorithms := slices.Concat([]string{tuner.Auto}, tuner.Algorithms())
 	for name, topology := range sampleMap(rnd, 2, topologies()) {
-		for _, algorithm := range sample(rnd, 3, algorithms) {
+		for _, algorithm := range testenv.Sample(rnd, 3, algorithms) {
 			ranks := 2 + rnd.IntN(7)
 			calls := generate(iterations(6, 12), func() quantizedCall { return randomQuantizedCall(rnd, ranks) })
 			subChunks := []int{0, pick(rnd, 64, 1000, 4096)}

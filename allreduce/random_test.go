@@ -1,7 +1,7 @@
 package allreduce_test
 
 // Many tests have more cases than -short has time for, and run a random sample of them there. Those whose
-// cases take many seconds in total run all of them only in .ci/full; see exhaustive.
+// cases take many seconds in total run all of them only in the weekly workflow; see testenv.Exhaustive.
 // testenv.Rand logs the seed that repeats a run.
 
 import (
@@ -19,41 +19,7 @@ func sample[T any](rnd *rand.Rand, n int, values []T) []T {
 	if !testing.Short() {
 		return values
 	}
-	return choose(rnd, n, values)
-}
-
-// exhaustive reports whether costly tests run all their cases. They do so without -short on a machine that
-// RINGO_TEST_TIMED=1 declares idle.
-func exhaustive() bool { return testenv.Timed() && !testing.Short() }
-
-// needExhaustive skips a costly test that has no smaller form, unless the run is exhaustive.
-func needExhaustive(t *testing.T) {
-	t.Helper()
-	if !exhaustive() {
-		t.Skip("costly; set RINGO_TEST_TIMED=1 and omit -short")
-	}
-}
-
-// sampleCostly returns all values in an exhaustive run, and otherwise n random ones.
-func sampleCostly[T any](rnd *rand.Rand, n int, values []T) []T {
-	if exhaustive() {
-		return values
-	}
-	return choose(rnd, n, values)
-}
-
-// choose returns up to n of the values at random.
-func choose[T any](rnd *rand.Rand, n int, values []T) []T {
-	if n >= len(values) {
-		return values
-	}
-
-	order := rnd.Perm(len(values))
-	chosen := make([]T, n)
-	for i := range chosen {
-		chosen[i] = values[order[i]]
-	}
-	return chosen
+	return testenv.Choose(rnd, n, values)
 }
 
 // sampleMap is sample for the entries of a map.
@@ -87,7 +53,7 @@ func iterations(short, long int) int {
 
 // costlyIterations returns all in an exhaustive run, and few otherwise.
 func costlyIterations(few, all int) int {
-	if exhaustive() {
+	if testenv.Exhaustive() {
 		return all
 	}
 	return few

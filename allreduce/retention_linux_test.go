@@ -403,7 +403,7 @@ func TestLargeBuffersAreCollected(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			devices := newDevices(t, len(layout()))
 			groups := joinLayout(t, layout())
-			others := choose(rnd, costlyIterations(3, 30), slices.Sorted(maps.Keys(calls)))
+			others := testenv.Choose(rnd, costlyIterations(3, 30), slices.Sorted(maps.Keys(calls)))
 			for _, name := range append(others, "allreduce, blocking", "allreduce, persistent", "invalid") {
 				checkCollected(t, groups, devices, name, calls[name], pick(rnd, retentionSizes...))
 			}
@@ -411,7 +411,7 @@ func TestLargeBuffersAreCollected(t *testing.T) {
 				return
 			}
 
-			for _, name := range choose(rnd, costlyIterations(1, 4), slices.Sorted(maps.Keys(failing))) {
+			for _, name := range testenv.Choose(rnd, costlyIterations(1, 4), slices.Sorted(maps.Keys(failing))) {
 				t.Run(name, func(t *testing.T) {
 					checkCollected(t, joinLayout(t, layout()), devices, name, failing[name], pick(rnd, retentionSizes...))
 				})

@@ -99,7 +99,7 @@ func checkBypass(t *testing.T, hostOf []int, count int) {
 func TestLocalRoutesDifferential(t *testing.T) {
 	testenv.Long(t)
 	rnd := testenv.Rand(t)
-	for _, n := range sampleCostly(rnd, 1, []int{0, 1, 2, 3, 4, 5, 6, 7}) {
+	for _, n := range testenv.Sample(rnd, 1, []int{0, 1, 2, 3, 4, 5, 6, 7}) {
 		rnd := rand.New(rand.NewPCG(rnd.Uint64(), 0))
 		configs, description := randomRoutes(rnd, using(modeledNetwork(inproc.Config{})), n)
 

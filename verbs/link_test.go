@@ -24,7 +24,7 @@ import (
 // needGuest skips tests that reconfigure the devices of the virtual machine in guest/run.sh.
 func needGuest(t *testing.T) {
 	if !testenv.Required("guest") {
-		t.Skip("run by .ci/full rdma")
+		t.Skip("run by .ci/full devices")
 	}
 }
 

@@ -1,4 +1,4 @@
-# Runs a command as root in a Debian container, which is what .ci/run and .ci/full need.
+# Runs a command as root in a Debian container, which is what the scripts in .ci need.
 name: Debian
 
 on:
@@ -15,7 +15,7 @@ jobs:
   run:
     name: ${{ inputs.command }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 180
     container:
       image: golang:1.26-bookworm
       # The tests create namespaces, expect orphans to be reaped, and need more than 64 MiB of shared memory.

@@ -1,4 +1,4 @@
-# Runs every area of .ci/full, each on a machine of its own.
+# Runs every area of .ci/full with its large counts, and the checks of a release. Each area has a machine of its own.
 name: Weekly
 
 on:
@@ -13,30 +13,34 @@ jobs:
   list:
     runs-on: ubuntu-24.04
     outputs:
-      areas: ${{ steps.list.outputs.areas }}
+      commands: ${{ steps.list.outputs.commands }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - id: list
-        run: echo "areas=$(.ci/full --list | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: |
+          {
+            .ci/full --list | sed 's|^|RINGO_TEST_EXHAUSTIVE=1 .ci/full |'
+            .ci/release --list | sed 's|^|.ci/release |'
+          } | echo "commands=$(jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
 
-  full:
+  areas:
     needs: list
     strategy:
       fail-fast: false
       matrix:
-        area: ${{ fromJSON(needs.list.outputs.areas) }}
+        command: ${{ fromJSON(needs.list.outputs.commands) }}
     uses: ./.github/workflows/debian.yml
     with:
-      command: .ci/full ${{ matrix.area }}
+      command: ${{ matrix.command }}
 
-  # With the area above, these make 5,000 random combinations. Each run has its own seed.
-  combinations:
+  # With the area above, these make five runs of the random tests. Each run has its own seed.
+  random:
     strategy:
       fail-fast: false
       matrix:
         run: [2, 3, 4, 5]
     uses: ./.github/workflows/debian.yml
     with:
-      command: .ci/full combinations
+      command: RINGO_TEST_EXHAUSTIVE=1 .ci/full random

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests "arbench vs" on emulated hosts with the programs of "make build peers". .ci/full versus runs it.
+# Tests "arbench vs" on emulated hosts with the programs of "make build peers". .ci/release versus runs it.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$(mktemp -d)

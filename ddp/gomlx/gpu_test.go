@@ -35,7 +35,7 @@ func (s *sumSizes) Observe(_ context.Context, e observe.Event) {
 // message of its own. With 2 samples, one of the 3 ranks is idle.
 func TestBucketsOnGPU(t *testing.T) {
 	if !strings.HasPrefix(backendConfig, "xla:cuda") {
-		t.Skip("needs XLA's CUDA plug-in; run .ci/full gputraining")
+		t.Skip("needs XLA's CUDA plug-in; run .ci/full training")
 	}
 	const batch, steps = 2, 3
 	want := reference(options{}, batch, steps)

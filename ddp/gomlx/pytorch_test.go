@@ -19,7 +19,7 @@ import (
 
 func TestAgainstPyTorch(t *testing.T) {
 	if !testenv.Required("pytorch") {
-		t.Skip("run .ci/full pytorch")
+		t.Skip("run .ci/full training")
 	}
 	const batch, steps = 64, 200
 	o := options{optimizer: sgd, model: inFloat32(network(func(scope *model.Scope, x *graph.Node) *graph.Node {

@@ -45,7 +45,7 @@ func TestWorkflowRunsEveryStep(t *testing.T) {
 
 func TestEveryEndToEndSuiteRuns(t *testing.T) {
 	var scripts string
-	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full"} {
+	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full", ".ci/release"} {
 		scripts += readText(t, name)
 	}
 

@@ -50,7 +50,7 @@ type role struct {
 	inRuntime bool
 }
 
-// kinds lists the workloads that can be patched. ".ci/full hint" checks each row against the
+// kinds lists the workloads that can be patched. ".ci/full tools" checks each row against the
 // schema of its project.
 var kinds = []kind{
 	{

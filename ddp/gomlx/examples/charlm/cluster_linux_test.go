@@ -112,7 +112,7 @@ func assertOne(t *testing.T, warnings []string, text string) {
 	}
 }
 
-// TestGPUCluster trains on 2 hosts with 2 GPUs each. Run it with ".ci/full gputraining".
+// TestGPUCluster trains on 2 hosts with 2 GPUs each. Run it with ".ci/full training".
 func TestGPUCluster(t *testing.T) {
 	host := emulator.DGXH100(2)
 	want := startTraining(t, emulator.DGXH100(1).Times(1), clusterSteps).wait(t).weights(t)

@@ -74,7 +74,7 @@ func TestQualificationOfHealthyClusters(t *testing.T) {
 		{"GH200", emulator.GH200(1).With(emulator.LargePages).Times(2), betweenHosts},
 		{"integrated GPUs", integrated.Times(2), betweenHosts},
 	}
-	for _, test := range tests {
+	for _, test := range testenv.Sample(testenv.Rand(t), 2, tests) {
 		t.Run(test.name, func(t *testing.T) {
 			d := qualify(t, test.hosts, "-e", "1M", "-n", "4")
 			assert.Empty(t, d.problems)
@@ -117,7 +117,7 @@ func TestQualificationNamesFaults(t *testing.T) {
 		{"fabric blocked", pair(emulator.FabricBlocked), "--device cpu", "transport-fallback", "host"},
 		{"narrow link", pair(emulator.NarrowLink(0)), "--device cpu", "pcie-width", ""},
 	}
-	for _, test := range tests {
+	for _, test := range testenv.Sample(testenv.Rand(t), 3, tests) {
 		t.Run(test.name, func(t *testing.T) {
 			d := qualify(t, test.hosts, strings.Fields(test.flags)...)
 			cause, text, _ := strings.Cut(test.cause, ": ")
@@ -131,7 +131,7 @@ func TestQualificationNamesFaults(t *testing.T) {
 
 // The other ranks must not take a rank for missing while it waits for its driver.
 func TestQualificationWithHungDriver(t *testing.T) {
-	for hung := range 2 {
+	for _, hung := range testenv.Sample(testenv.Rand(t), 1, []int{0, 1}) {
 		hosts := emulator.SharedNICs(1).Times(2)
 		hosts[hung] = hosts[hung].With(failCall("cuInit:1:hang"))
 

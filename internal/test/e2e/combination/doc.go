@@ -41,6 +41,6 @@
 // or more particular values, add them to regressions. A failure prints the command that runs its job alone.
 //
 //	.ci/run combination      # every valid pair of values
-//	.ci/full combinations    # also 1,000 random combinations
+//	.ci/full random          # random combinations, among other tests
 //	.ci/env go test ./internal/test/e2e/combination -combinations 200 -only memory=gpu,ending=kill
 package combination

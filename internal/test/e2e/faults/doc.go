@@ -1,14 +1,13 @@
-// Package faults injects seeded faults into jobs on emulated hosts. One of three oracles judges the outcome:
+// Package faults injects seeded faults into jobs on emulated hosts. Run it with ".ci/full faults". One of three
+// oracles judges the outcome:
 //
-//   - Detection (".ci/full detection") injects one fault per job. Every healthy rank must return
-//     an error in time, and that error must name the right rank. After a harmless fault, the job must
-//     go on.
-//   - Outage (".ci/full outages") draws the length, start and direction of a network outage, and the
-//     state of the job. A brief one may cost nothing, and a permanent one must be named in time.
-//   - Recovery (".ci/full faults") injects rounds of overlapping faults into jobs that shrink and
-//     grow, with and without spares. Their history must show no split brain, hang or wrong result, and
-//     a fault may cost only the ranks that have it. It then measures the recovery time, which
-//     "-oracle latency" does alone.
+//   - Detection injects one fault per job. Every healthy rank must return an error in time, and that error
+//     must name the right rank. After a harmless fault, the job must go on.
+//   - Outage draws the length, start and direction of a network outage, and the state of the job. A brief
+//     one may cost nothing, and a permanent one must be named in time.
+//   - Recovery injects rounds of overlapping faults into jobs that shrink and grow, with and without spares.
+//     Their history must show no split brain, hang or wrong result, and a fault may cost only the ranks that
+//     have it. It then measures the recovery time, which "-oracle latency" does alone.
 //
 // A seed determines the faults, but not how the processes are scheduled.
 //

@@ -1,2 +1,2 @@
-// Package torchrun tests Ringo under PyTorch's launcher. Run it with ".ci/full pytorch".
+// Package torchrun tests Ringo under PyTorch's launcher. Run it with ".ci/full training".
 package torchrun
