@@ -87,7 +87,7 @@ func exchangeMemory[T any](ctx context.Context, c valueCall, parts [][]T, proble
 	if err != nil {
 		return nil, err
 	}
-	dst := makeUncleared[T](total)
+	dst := make([]T, total)
 
 	for rank, part := range parts {
 		sendCounts[rank] = len(part)

@@ -45,7 +45,7 @@ func packParts[T any](buffer *packBuffer, parts [][]T, counts []int) []T {
 		length += mem.Of(part[:counts[i]]).Len()
 	}
 	if words := (length + 7) / 8; words > len(buffer.words) {
-		buffer.words = makeUncleared[uint64](words)
+		buffer.words = make([]uint64, words)
 	}
 
 	packed := mem.SliceOf[T](mem.Of(buffer.words).Bytes()[:length])
