@@ -1,4 +1,4 @@
-//go:build !purego && !race
+//go:build !purego && !race && !go1.28
 
 package lane
 
@@ -7,6 +7,9 @@ package lane
 //
 // On amd64, the CPU gives every store that order. The Go memory model does not promise that the compiler keeps it, but
 // the gc compiler emits all stores of a function in program order, and after the loads that precede them.
+//
+// A compiler that reordered them would corrupt data in silence, so the build constraint admits only the releases of Go
+// that were tested. To add a release, run the tests with it, and raise the constraint in all three release_* files.
 func StoreRelease(p *uint64, v uint64) { *p = v }
 
 // Fence orders the earlier calls of StoreRelease before later loads.

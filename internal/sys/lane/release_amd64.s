@@ -1,4 +1,4 @@
-//go:build !purego && !race
+//go:build !purego && !race && !go1.28
 
 #include "textflag.h"
 

@@ -1,4 +1,4 @@
-//go:build !amd64 || purego || race
+//go:build !amd64 || purego || race || go1.28
 
 package lane
 
