@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io/fs"
 	"os"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,13 +19,18 @@ func collapse(address uintptr) bool {
 	}
 
 	// Unlike other requests for huge pages, MADV_COLLAPSE overrides the administrator's setting.
-	if forbidsHugePages(os.DirFS("/sys/kernel/mm/transparent_hugepage")) {
+	if hugePagesForbidden() {
 		return false
 	}
 
 	_, _, errno := unix.Syscall(unix.SYS_MADVISE, address, HugePageSize, unix.MADV_COLLAPSE)
 	return errno == 0
 }
+
+// hugePagesForbidden applies forbidsHugePages to this machine. A process does not notice later changes of the settings.
+var hugePagesForbidden = sync.OnceValue(func() bool {
+	return forbidsHugePages(os.DirFS("/sys/kernel/mm/transparent_hugepage"))
+})
 
 // forbidsHugePages reports whether the kernel's settings say "never", either for all sizes or for HugePageSize.
 func forbidsHugePages(settings fs.FS) bool {
