@@ -56,7 +56,6 @@ type Job struct {
 // ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields, further documents and a
 // version above [Version].
 func ParseJob(b []byte) (*Job, error) {
-	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("placement: job", b, Version); err != nil {
 		return nil, err
 	}

@@ -53,7 +53,6 @@ func Load(path string) (*Profile, error) {
 
 // Parse decodes and validates the JSON form of a Profile. It rejects unknown keys and missing costs.
 func Parse(b []byte) (*Profile, error) {
-	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("profile", b, tuner.ProfileVersion); err != nil {
 		return nil, err
 	}

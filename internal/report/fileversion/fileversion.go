@@ -11,6 +11,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/input"
 )
 
 // The versions of the files of arbench. They are declared here because the viewer reads these files without
@@ -38,10 +40,10 @@ func Check(what string, version, newest int) error {
 	return nil
 }
 
-// CheckJSON is like [Check] for the key "version" of a JSON object. It accepts malformed text, for which the
-// caller's decoder has the better error.
+// CheckJSON is like [Check] for the key "version" of a JSON object. It skips a byte order mark. It accepts
+// malformed text, for which the caller's decoder has the better error.
 func CheckJSON(what string, text []byte, newest int) error {
 	var header struct{ Version int }
-	_ = json.Unmarshal(text, &header)
+	_ = json.Unmarshal(input.TrimMark(text), &header)
 	return Check(what, header.Version, newest)
 }
