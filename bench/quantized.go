@@ -3,7 +3,6 @@ package bench
 import (
 	"fmt"
 	"math"
-	"strings"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -16,14 +15,8 @@ import (
 // maxNormal limits the magnitude of the inputs, in standard deviations.
 const maxNormal = 4
 
-// isQuantized reports whether op is quantized. It goes by the name, because peers/baseline.sh also builds this
-// package with versions of the library that lack such operators.
-func isQuantized(op reduce.Op) bool { return strings.Contains(op.String(), "-quantized") }
-
 // isApproximate reports whether the sums of p may be quantized.
-func (p pattern) isApproximate() bool {
-	return isQuantized(p.op) && (p.typ == reduce.Float32 || p.typ == reduce.F16 || p.typ == reduce.BF16)
-}
+func (p pattern) isApproximate() bool { return p.op.WireType(p.typ, 1) == reduce.Int8Block }
 
 // normal returns element i of a quantized sum.
 func (p pattern) normal(rank, i int) float64 {

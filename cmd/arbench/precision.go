@@ -36,11 +36,7 @@ func declarePrecision(f *cli.Flags, p *workload.Precision) {
 func withPrecision(p workload.Precision, selectedOps []reduce.Op, selectedTypes []reduce.Type) ([]reduce.Op, error) {
 	var forms []reduce.Op
 	for _, op := range selectedOps {
-		form, err := p.Apply(op)
-		if err != nil {
-			return nil, err
-		}
-
+		form := p.Apply(op)
 		staysExact := func(t reduce.Type) bool { return form.WireType(t, 1) != reduce.Int8Block }
 		if i := slices.IndexFunc(selectedTypes, staysExact); p == workload.Quantized && i >= 0 {
 			return nil, fmt.Errorf("--quantized does not apply to -o %v -d %v; want sum or avg of float32, float16 or bfloat16",

@@ -1,10 +1,6 @@
 package workload
 
-import (
-	"errors"
-
-	"github.com/ringo-ccl/ringo/reduce"
-)
+import "github.com/ringo-ccl/ringo/reduce"
 
 // Precision selects a form of Ringo's operators that sends fewer bytes. The zero value selects the default form.
 type Precision string
@@ -16,17 +12,12 @@ const (
 )
 
 // Apply returns op in that form.
-func (p Precision) Apply(op reduce.Op) (reduce.Op, error) {
+func (p Precision) Apply(op reduce.Op) reduce.Op {
 	switch p {
 	case Narrow:
-		return op.Narrow(), nil
+		return op.Narrow()
 	case Quantized:
-		// bench/peers/baseline.sh also builds this package with versions of the library that lack the method.
-		quantizer, ok := any(op).(interface{ Quantized() reduce.Op })
-		if !ok {
-			return op, errors.New("this version of Ringo has no quantized sums")
-		}
-		return quantizer.Quantized(), nil
+		return op.Quantized()
 	}
-	return op, nil
+	return op
 }

@@ -145,14 +145,10 @@ func Serve(
 	if err != nil {
 		return err
 	}
-	sum, err := o.Precision.Apply(reduce.Sum)
-	if err != nil {
-		return err
-	}
 
 	config := bench.MeterConfig{
 		Type:       typ,
-		Sum:        sum,
+		Sum:        o.Precision.Apply(reduce.Sum),
 		Iterations: o.Iterations,
 		WarmUp:     o.WarmUp,
 		Budget:     o.Budget,
