@@ -10,10 +10,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/input"
@@ -338,7 +335,7 @@ const Extension = ".ringo.json"
 // an error if there are no records. If only some files are unreadable, it returns the records of the
 // others, together with an error that has a line for each such file.
 func Load(path string) ([]*Record, error) {
-	files := recordFiles(path)
+	files := input.FilesIn(path, Extension)
 	if len(files) == 0 {
 		return nil, fmt.Errorf("%s has no records; want a *%s file or a directory of them", path, Extension)
 	}
@@ -351,22 +348,6 @@ func Load(path string) ([]*Record, error) {
 		unreadable = append(unreadable, err)
 	}
 	return all, errors.Join(unreadable...)
-}
-
-// recordFiles returns the record files in path if it is a directory, and otherwise path itself.
-func recordFiles(path string) []string {
-	entries, err := os.ReadDir(path)
-	if err != nil {
-		return []string{path} // if it is not a readable file either, readFile reports that
-	}
-
-	var files []string
-	for _, e := range entries {
-		if strings.HasSuffix(e.Name(), Extension) {
-			files = append(files, filepath.Join(path, e.Name()))
-		}
-	}
-	return files
 }
 
 func readFile(name string) ([]*Record, error) {

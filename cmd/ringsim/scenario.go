@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/remote"
@@ -194,9 +195,9 @@ func (sc *scenario) tableFiles() []string {
 	}
 
 	var files []string
-	for _, model := range cli.FilesIn(dir, "") {
+	for _, model := range input.FilesIn(dir, "") {
 		if info, err := os.Stat(model); err == nil && info.IsDir() {
-			files = append(files, cli.FilesIn(model, ".csv")...)
+			files = append(files, input.FilesIn(model, ".csv")...)
 		}
 	}
 	return files

@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/input/text"
@@ -46,7 +45,7 @@ func (sc *scenario) loadTraffic(trace *workload.Trace) error {
 
 // readTraffic reads a job description, or derives one from a file or directory of records.
 func (sc *scenario) readTraffic(path string) (*placement.Job, error) {
-	if err := sc.protect(cli.FilesIn(path, observe.Extension)...); err != nil {
+	if err := sc.protect(input.FilesIn(path, observe.Extension)...); err != nil {
 		return nil, err
 	}
 

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
@@ -97,4 +99,21 @@ func readChunk(r io.Reader, size int) (chunk []byte, err error) {
 		chunk = chunk[:len(chunk)+n]
 	}
 	return chunk, err
+}
+
+// FilesIn returns the entries of the directory at path whose names end with suffix. If path is not a readable
+// directory, it returns path itself.
+func FilesIn(path, suffix string) []string {
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return []string{path}
+	}
+
+	var files []string
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), suffix) {
+			files = append(files, filepath.Join(path, e.Name()))
+		}
+	}
+	return files
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/input"
 )
 
 // This file keeps a command from overwriting one of its inputs, and from writing two outputs to one file.
@@ -33,7 +34,7 @@ func (f *Flags) AddOutput(shorthand, name, usage string, path *string, complete 
 func CheckCommandLine(c *cobra.Command, args []string) error {
 	inputs := []string{env.Get("RINGO_PROFILE"), env.Get("RINGO_TOKEN_FILE")}
 	for _, arg := range args {
-		inputs = append(inputs, FilesIn(arg, c.Annotations[InputSuffix])...)
+		inputs = append(inputs, input.FilesIn(arg, c.Annotations[InputSuffix])...)
 	}
 	return CheckOutputs(c, inputs...)
 }
@@ -78,23 +79,6 @@ func filesOf(c *cobra.Command) (outputs []*pflag.Flag, inputs []string) {
 		}
 	})
 	return outputs, inputs
-}
-
-// FilesIn returns the entries of the directory at path whose names end with suffix. If path is not a readable
-// directory, it returns path itself.
-func FilesIn(path, suffix string) []string {
-	entries, err := os.ReadDir(path)
-	if err != nil {
-		return []string{path}
-	}
-
-	var files []string
-	for _, e := range entries {
-		if strings.HasSuffix(e.Name(), suffix) {
-			files = append(files, filepath.Join(path, e.Name()))
-		}
-	}
-	return files
 }
 
 // isSameFile reports whether a and b lead to the same existing file. Writing to a device or a pipe destroys

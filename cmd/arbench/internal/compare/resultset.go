@@ -9,7 +9,6 @@ import (
 	"os"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
@@ -46,7 +45,7 @@ func reportFiles(path string) ([]string, error) {
 	if _, err := os.Stat(path); err != nil {
 		return nil, err
 	}
-	return cli.FilesIn(path, ".json"), nil
+	return input.FilesIn(path, ".json"), nil
 }
 
 // read appends the reports in file to s.
