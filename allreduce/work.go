@@ -62,18 +62,21 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	if err := g.noteCall(r); err != nil {
 		return nil, err
 	}
+
+	validated := false
 	if r.involvesDevice() {
 		run := *r
 		if err := g.admitToDevice(&run); err != nil {
 			return nil, g.noteResult(err)
 		}
 		r = &run
+		validated = r.kind == collectiveRequest
 	}
 
 	w := g.launch(ctx, r)
 	if w == nil {
 		var err error
-		if w, err = g.submit(ctx, r); err != nil {
+		if w, err = g.submit(ctx, r, validated); err != nil {
 			return nil, g.noteResult(err)
 		}
 	} else if g.hooks != nil {
@@ -86,13 +89,13 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	return w, nil
 }
 
-// submit validates r and hands it to its scheduler.
-func (g *Group) submit(ctx context.Context, r *Request) (*Work, error) {
+// submit hands r to its scheduler. It first validates r, unless r is a collective that admitToDevice has validated.
+func (g *Group) submit(ctx context.Context, r *Request, validated bool) (*Work, error) {
 	var messages []p2p.Message
 	var err error
 	if r.isP2P() {
 		messages, err = g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
-	} else {
+	} else if !validated {
 		err = g.validateRequest(r)
 	}
 	if err != nil {
