@@ -115,6 +115,9 @@ func (b *backlog) enabled() bool { return b.byKey != nil }
 // Go cannot compare functions, so suits compares their Values. A Value holds all that is needed to call a
 // function, so equal Values have the same code and the same captured variables. [reflect.Value.Pointer] would
 // not do, because all closures of one function literal share it.
+//
+// Package reflect does not promise the converse, that one function always has the same Value. If it did not,
+// the policy would stop parking jobs, and would be slower but make the same decisions.
 func (b *backlog) suits(p *Policy) bool {
 	return b.owner == p && b.sort == reflect.ValueOf(p.Order.Sort) && b.run == reflect.ValueOf(p.Preemption.Run)
 }
