@@ -87,7 +87,7 @@ func (j *Job) currentStage() stage {
 		return ready
 	case j.Joining():
 		return preparing
-	case j.Started() && j.inNext:
+	case j.started() && j.inNext:
 		// The job admits ranks only after its first Next has made all states equal. Before that, a joining rank could
 		// copy the state of rank 0, rank 0 could fail, and the others could then choose a different state.
 		return admitting
@@ -325,7 +325,7 @@ func (j *Job) admit(ctx context.Context) (changed bool, err error) {
 	}
 
 	if j.rank == 0 { // rank 0 of g may be a joining one
-		j.Logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
+		j.logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
 	}
 	return true, j.switchTo(ctx, g)
 }
@@ -343,7 +343,7 @@ func (j *Job) setEntering(g *allreduce.Group, entering bool) {
 		return
 	}
 	if err := notify.SetRejoins(path, entering); err != nil {
-		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge an eviction of this rank", "cause", err)
+		j.logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge an eviction of this rank", "cause", err)
 	}
 	if entering && !j.inNext && j.heartbeatsEnd == nil {
 		j.heartbeatsEnd = make(chan struct{})

@@ -38,7 +38,7 @@ func TestWorkersWithoutRanks(t *testing.T) {
 						}
 
 						m := newModel(t, j)
-						for !j.Started() || j.Size() < size {
+						for !j.started() || j.Size() < size {
 							require.NoError(t, m.step(ctx, 1))
 							compute()
 						}

@@ -48,7 +48,8 @@ type savedState struct {
 // If the latest checkpoint on any rank is damaged, all ranks leave the job with an error that names the file.
 // They also do so if its tensors differ from those of state, unless state is a [Restorer]. The contents of
 // state are then undefined, and the checkpoints are unchanged. If another job has written that checkpoint since
-// the launcher first started this job, all ranks leave in the same way with [ErrSuperseded]; see [Job.Claim].
+// the launcher first started this job, all ranks leave in the same way with [ErrSuperseded]. To recognize
+// that case, the job keeps empty files in dir/.ringo-jobs.
 func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -56,7 +57,7 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	switch {
 	case dir == "" || state == nil:
 		return invalidf("Resume: dir is empty or state is nil")
-	case j.Started() || j.checkpoints.dir != "":
+	case j.started() || j.checkpoints.dir != "":
 		return invalidf("Resume: call it once, before the first call of Next")
 	}
 
@@ -104,7 +105,7 @@ func (j *Job) resumeReplicated(ctx context.Context, state State) error {
 
 func (j *Job) logResumption(file *checkpointFile) {
 	if file != nil {
-		j.Logger().Info("resuming from a checkpoint", "checkpoint", file.Name(), "step", j.step)
+		j.logger().Info("resuming from a checkpoint", "checkpoint", file.Name(), "step", j.step)
 	}
 }
 
@@ -145,7 +146,7 @@ func (j *Job) loadLatest(state State) (*checkpointFile, error) {
 		return nil, fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
 	}
 	if !found {
-		return nil, j.Claim(string(dir), 0)
+		return nil, j.claim(string(dir), 0)
 	}
 
 	f, err := os.Open(dir.path(id))
@@ -165,7 +166,7 @@ func (j *Job) load(file *checkpointFile, id checkpointID, state State) error {
 
 	// Claim before reading. The checkpoint of another job may not fit the state, and the error should then name
 	// the other job as the cause.
-	if err := j.Claim(string(j.checkpoints.dir), id.fence); err != nil {
+	if err := j.claim(string(j.checkpoints.dir), id.fence); err != nil {
 		return err
 	}
 
@@ -224,11 +225,15 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 // counters in the state, after the last step, or after [ErrStopped].
 //
 // If the program changes the state between Checkpoint and the following Next, without taking a step or calling
-// Checkpoint again, Next returns [allreduce.ErrInvalid]; see [Job.VerifyCheckpoint]. Checkpoint itself returns
-// ErrInvalid on all ranks, and leaves no file, if state refers to arrays that have moved; see [Tensors].
+// Checkpoint again, Next returns [allreduce.ErrInvalid] with the rank and the tensor. A job that resumed from that
+// checkpoint would lack the change. All ranks then leave the job, and add ".rejected" to the name of the checkpoint,
+// so that a restart returns to the one before it and fails again.
+//
+// Checkpoint itself returns ErrInvalid on all ranks, and leaves no file, if state refers to arrays that have moved;
+// see [Tensors].
 //
 // A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
-// checkpoint-FENCE-STEP.zip. The latest checkpoint is the one with the highest [Job.Fence], and then the
+// checkpoint-FENCE-STEP.zip. The latest checkpoint is the one with the highest [allreduce.Group.Fence], and then the
 // highest step. Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, so the
 // directory needs room for three. Before it writes, it deletes what killed writers have left behind.
 //
@@ -257,7 +262,7 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 		attempt = j.writeSharded
 	}
 
-	saved := &savedState{first: checkpointID{fence: j.Fence(), step: j.step}}
+	saved := &savedState{first: checkpointID{fence: j.fence(), step: j.step}}
 	if c.latest != nil && c.latest.first.step == j.step {
 		saved.first = c.latest.first
 	}
@@ -279,18 +284,18 @@ func (j *Job) writeCheckpoint(state State, parts *partStream) error {
 	if c.dir == "" {
 		return errors.New("the job has no directory; call Resume before the first Next")
 	}
-	id := checkpointID{fence: j.Fence(), step: j.step}
+	id := checkpointID{fence: j.fence(), step: j.step}
 
-	// This comes first, because even Claim needs room.
+	// This comes first, because even claim needs room.
 	if err := c.dir.deleteLeftovers(id); err != nil {
-		j.Logger().Warn("cannot delete the files of killed writers", "cause", err)
+		j.logger().Warn("cannot delete the files of killed writers", "cause", err)
 	}
 
 	latest, _, err := c.dir.latest() // its fencing number is 0 if there is none
 	if err != nil {
 		return err
 	}
-	if err := j.Claim(string(c.dir), latest.fence); err != nil {
+	if err := j.claim(string(c.dir), latest.fence); err != nil {
 		return err
 	}
 
@@ -311,26 +316,14 @@ func (j *Job) writeCheckpoint(state State, parts *partStream) error {
 	}
 
 	if err := c.dir.prune(id); err != nil {
-		j.Logger().Warn("cannot delete old checkpoints", "cause", err)
+		j.logger().Warn("cannot delete old checkpoints", "cause", err)
 	}
 	return nil
 }
 
-// VerifyCheckpoint returns [allreduce.ErrInvalid] with the rank and the tensor if state has changed on any rank since
-// [Job.Checkpoint]. A job that resumed from that checkpoint would lack the change. All ranks then leave the job, and
-// add ".rejected" to the name of the checkpoint, so that a restart returns to the one before it and fails again.
-//
-// [Job.Next] calls VerifyCheckpoint if the job has taken no step since Checkpoint. It is exported for adapters whose
-// programs call Checkpoint after Next. All ranks must call it, before the update. It does nothing if the latest
-// checkpoint has already been verified.
-func (j *Job) VerifyCheckpoint(ctx context.Context, state State) error {
-	if err := j.usable(); err != nil {
-		return err
-	}
-	if state == nil {
-		return invalidf("VerifyCheckpoint: state is nil")
-	}
-
+// verifyCheckpoint fails the job and rejects the latest checkpoint if state has changed on any rank since
+// [Job.Checkpoint]. It does nothing if that checkpoint has already been verified.
+func (j *Job) verifyCheckpoint(ctx context.Context, state State) error {
 	// All ranks agree on whether there is anything to verify, because they have made the same calls of Checkpoint since
 	// the latest Next, which is the only place where a rank joins.
 	saved := j.checkpoints.latest
@@ -356,13 +349,13 @@ func (j *Job) VerifyCheckpoint(ctx context.Context, state State) error {
 	}
 
 	// Every rank tries, because the launcher may restart the job as soon as one of them has ended.
-	last := checkpointID{fence: j.Fence(), step: saved.first.step}
+	last := checkpointID{fence: j.fence(), step: saved.first.step}
 	if err := dir.reject(saved.first, last); err != nil {
 		failure = fmt.Errorf("%w; remove the checkpoint of step %d, which rank %d cannot rename: %w", failure, last.step, j.launchRank, err)
 	}
 
 	// A change on only some of the ranks is better described as a divergence.
-	if err == nil && j.Started() {
+	if err == nil && j.started() {
 		_ = j.Check(ctx, state) // its error is in j.err, which fail keeps
 	}
 	return j.fail(failure)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -79,7 +80,7 @@ func TestResumeRestoresAllTensors(t *testing.T) {
 		require.NoError(t, j.Next(ctx, state))
 		j.EndStep()
 		require.NoError(t, j.Checkpoint(ctx, state))
-		assert.FileExists(t, filepath.Join(dir, fmt.Sprintf("checkpoint-%d-1.zip", j.Fence())))
+		assert.FileExists(t, filepath.Join(dir, fmt.Sprintf("checkpoint-%d-1.zip", j.fence())))
 	})
 
 	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
@@ -136,7 +137,7 @@ func TestResumeOnJoiningRank(t *testing.T) {
 
 	c.run(1, func(ctx context.Context, j *Job) {
 		own := state(7)
-		require.NoError(t, j.SetStep(5))
+		require.NoError(t, adapter.Of(j).SetStep(5))
 		require.NoError(t, j.Next(ctx, own))
 
 		c.start(1, 2, joiner)
@@ -195,8 +196,8 @@ func TestCheckpointPrunes(t *testing.T) {
 		state := Tensors{counter(0)}
 		require.NoError(t, j.Resume(ctx, dir, state))
 
-		earlier := checkpointID{fence: j.Fence() - 1, step: 100}
-		later := checkpointID{fence: j.Fence() + 1}
+		earlier := checkpointID{fence: j.fence() - 1, step: 100}
+		later := checkpointID{fence: j.fence() + 1}
 		kept := []string{later.name(partialName), earlier.name(completeName) + ".bad", "notes"}
 		for _, name := range append(kept, earlier.name(completeName), earlier.name(partialName)) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
@@ -209,7 +210,7 @@ func TestCheckpointPrunes(t *testing.T) {
 		}
 
 		files := readDir(t, dir)
-		kept = append(kept, checkpointID{j.Fence(), 10}.name(completeName), checkpointID{j.Fence(), 11}.name(completeName))
+		kept = append(kept, checkpointID{j.fence(), 10}.name(completeName), checkpointID{j.fence(), 11}.name(completeName))
 		assert.Len(t, files, len(kept))
 		for _, name := range kept {
 			assert.Contains(t, files, name)
@@ -276,9 +277,9 @@ func TestClaimAfterRestart(t *testing.T) {
 	defer j.Close()
 
 	dir := testenv.TempDir(t)
-	require.NoError(t, j.Claim(dir, 20))
-	assert.ErrorIs(t, j.Claim(dir, 30), ErrSuperseded)
-	assert.NoError(t, j.Claim(dir, 10))
+	require.NoError(t, j.claim(dir, 20))
+	assert.ErrorIs(t, j.claim(dir, 30), ErrSuperseded)
+	assert.NoError(t, j.claim(dir, 10))
 }
 
 func TestResumeWithAnotherSampler(t *testing.T) {

@@ -30,21 +30,17 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/env"
 )
 
-// Claim returns [ErrSuperseded] if another job has taken over the checkpoint directory dir. It is for adapters that
-// write their runtime's checkpoints, since [Job.Resume] and [Job.Checkpoint] call it themselves. latest is the
-// [Job.Fence] with which the latest checkpoint in dir was written, or 0 if there is none.
-//
-// Call Claim when resuming from that checkpoint, and before writing each new one. It does not communicate. Return its
-// error from the function of [Job.Save], or pass it to [Job.Abort] on all ranks.
+// claim returns [ErrSuperseded] if another job has taken over the checkpoint directory dir. latest is the fencing
+// number of the latest checkpoint in dir, or 0 if there is none.
 //
 // The directory has been taken over if latest exceeds this job's fencing number. It has also been taken over if
 // the launcher has restarted all ranks, and another job has written the checkpoint since their first start. To
-// recognize that case, Claim keeps empty files in dir/.ringo-jobs. It only logs a warning if it cannot create them.
-func (j *Job) Claim(dir string, latest uint64) error {
-	if latest > j.Fence() {
+// recognize that case, claim keeps empty files in dir/.ringo-jobs. It only logs a warning if it cannot create them.
+func (j *Job) claim(dir string, latest uint64) error {
+	if latest > j.fence() {
 		return fmt.Errorf("%w: the latest checkpoint in %s has the fencing number %d, and this job has only %d; "+
 			"stop the later job, or give each job its own directory; if a clock was ahead, lower the number in the names "+
-			"of the files", ErrSuperseded, dir, latest, j.Fence())
+			"of the files", ErrSuperseded, dir, latest, j.fence())
 	}
 
 	id := j.launchID()
@@ -54,8 +50,8 @@ func (j *Job) Claim(dir string, latest uint64) error {
 	list := fenceListOf(dir, id)
 
 	// A job that is training loads nothing, so it may write over the checkpoints of an older job.
-	if j.Started() {
-		j.addFences(list, j.Fence())
+	if j.started() {
+		j.addFences(list, j.fence())
 		return nil
 	}
 
@@ -68,7 +64,7 @@ func (j *Job) Claim(dir string, latest uint64) error {
 
 	// Add latest first. The other ranks are running this code at the same time, and one that finds the list no
 	// longer empty takes this for a restart. It would fail above unless latest is in the list.
-	j.addFences(list, latest, j.Fence())
+	j.addFences(list, latest, j.fence())
 	return nil
 }
 
@@ -86,7 +82,7 @@ func (j *Job) launchID() string {
 func (j *Job) addFences(list fenceList, fences ...uint64) {
 	for _, fence := range fences {
 		if err := list.add(fence); err != nil {
-			j.Logger().Warn("cannot record this job in the checkpoint directory, so a restart may not recognize "+
+			j.logger().Warn("cannot record this job in the checkpoint directory, so a restart may not recognize "+
 				"which job has written a checkpoint", "cause", err)
 			return
 		}

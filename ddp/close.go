@@ -32,7 +32,7 @@ func (j *Job) Close() error {
 	j.scheduler.close()
 
 	var sums stateChecksum
-	if j.usable() == nil && j.Started() && j.cfg.CheckEvery > 0 {
+	if j.usable() == nil && j.started() && j.cfg.CheckEvery > 0 {
 		sums, _ = j.checksum(j.state) // the program may have freed its tensors
 	}
 	j.state = nil
@@ -42,7 +42,7 @@ func (j *Job) Close() error {
 	wasLeader := j.leader
 	divergence := j.finalExchange(ctx, sums)
 	if j.leader && !wasLeader {
-		j.Logger().Warn("the leader has failed after the job's last call, so results that it wrote alone may be missing; " +
+		j.logger().Warn("the leader has failed after the job's last call, so results that it wrote alone may be missing; " +
 			"write them in Job.Save")
 	}
 
@@ -128,7 +128,7 @@ func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
 		switch {
 		case errors.Is(err, errDeparture):
 			if j.rank == j.senior() {
-				j.Logger().Warn("a rank that joined later ended with other tensors", "step", j.step, "cause", err)
+				j.logger().Warn("a rank that joined later ended with other tensors", "step", j.step, "cause", err)
 			}
 			return nil
 		case errors.Is(err, ErrDiverged) || errors.Is(err, allreduce.ErrMismatch):

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/engine/accel"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -215,7 +216,7 @@ func TestDeviceFailureAndReplacement(t *testing.T) {
 	c := newCluster(t, Config{})
 	var finished atomic.Int32
 	finish := func(ctx context.Context, m *deviceModel) {
-		for m.job.Admissions() == 0 {
+		for adapter.Of(m.job).Admissions() == 0 {
 			require.NoError(t, m.step(ctx, nil))
 		}
 		require.NoError(t, m.job.Check(ctx, m.state))

@@ -1,6 +1,7 @@
 // Package ddp implements elastic data-parallel training for any runtime that keeps its tensors in host or
 // GPU memory. Every rank holds a replica of the model, computes gradients on its part of each batch, and
-// applies their mean. The modules ddp/gomlx and ddp/gorgonia adapt it to those runtimes.
+// applies their mean. The modules ddp/gomlx and ddp/gorgonia adapt it to those runtimes, with the
+// help of package [adapter].
 //
 // Without error handling, a training loop is:
 //

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -82,7 +83,7 @@ func (c *cluster) run(size int, f func(context.Context, *Job)) {
 func (c *cluster) runWithJoiner(size int, f func(context.Context, *model)) {
 	rank := func(ctx context.Context, j *Job) {
 		m := newModel(c.t, j)
-		for j.Admissions() == 0 {
+		for adapter.Of(j).Admissions() == 0 {
 			require.NoError(c.t, m.step(ctx, 1))
 		}
 		f(ctx, m)

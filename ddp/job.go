@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
@@ -96,8 +97,10 @@ type Config struct {
 // process would fail in the same way. "ringo run" therefore ignores its exit status, and restarts it only if
 // all ranks start again.
 //
-// Only Stop, Leave and RequestSave may be called concurrently with other methods.
+// Only Stop and Leave may be called concurrently with other methods.
 type Job struct {
+	handle // for adapter.Of
+
 	cfg Config
 	err error // why this rank is no longer a member
 
@@ -158,8 +161,8 @@ type Job struct {
 
 	stop, leave, save request
 	preempted         atomic.Bool      // by the scheduler
-	afterClose        error            // see FailAfterClose
-	scheduler         *schedulerClient // nil unless the job is Scheduled
+	afterClose        error            // see control.FailAfterClose
+	scheduler         *schedulerClient // nil unless a scheduler has started the job
 }
 
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
@@ -197,8 +200,9 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		barrier:     (*allreduce.Group).Barrier,
 		origin:      initial,
 	}
+	j.handle = adapter.NewHandle(control{j})
 
-	if j.scheduler, err = newSchedulerClient(&c.Group, j.Logger()); err != nil {
+	if j.scheduler, err = newSchedulerClient(&c.Group, j.logger()); err != nil {
 		return nil, err
 	}
 	if !c.NoSignals && stopSignal != nil {
@@ -251,7 +255,7 @@ func (j *Job) join(ctx context.Context) error {
 
 	spansHosts := g.LocalSize() < g.Size()
 	if g.Rank() == 0 && spansHosts && runtime.GOMAXPROCS(0) == 1 {
-		j.Logger().Warn("with GOMAXPROCS=1, communication between hosts barely overlaps computation; set it to 2 or more")
+		j.logger().Warn("with GOMAXPROCS=1, communication between hosts barely overlaps computation; set it to 2 or more")
 	}
 
 	err = j.switchTo(ctx, g)
@@ -307,13 +311,13 @@ func (j *Job) Size() int {
 	return j.size
 }
 
-// Fence returns the fencing number of the current group, which grows whenever the job's ranks change or the job
+// fence returns the fencing number of the current group, which grows whenever the job's ranks change or the job
 // is launched again; see [allreduce.Group.Fence]. It is 0 on a spare that has yet to join.
 //
 // [Job.Checkpoint] puts this number in the names of its files. A rank that was evicted during [Job.Save], or an
 // older copy of a requeued job, may still be writing. Its files have a lower number, so they are not taken for
 // later than those of the current ranks.
-func (j *Job) Fence() uint64 {
+func (j *Job) fence() uint64 {
 	if j.whole == nil {
 		return 0
 	}
@@ -323,45 +327,22 @@ func (j *Job) Fence() uint64 {
 // Step returns the number of completed steps. Each successful step of a [Reducer] adds one.
 func (j *Job) Step() int { return j.step }
 
-// EndStep adds one to [Job.Step], for programs and adapters that run their steps with [Job.Do] or [Job.Exchange]
-// instead of a [Reducer].
+// EndStep adds one to [Job.Step], for programs that run their steps with [Job.Do] instead of a [Reducer].
 func (j *Job) EndStep() {
 	j.step++
 	j.usedShards = 0
 }
 
-// SetStep sets the number of completed steps, for adapters that load their runtime's checkpoints instead of
-// calling [Job.Resume]. Call it before the first [Job.Next], which copies the step and the state of the most
-// advanced rank to the others.
-func (j *Job) SetStep(step int) error {
-	if step < 0 || j.Started() {
-		return invalidf("SetStep(%d): want a step of 0 or more, before the first call of Next", step)
-	}
-	j.step = step
-	return nil
-}
-
 // Joining reports whether this rank has joined a running job and has yet to receive its state.
 func (j *Job) Joining() bool { return j.origin == late }
 
-// Started reports whether this rank has the job's state, which it gets in its first [Job.Next].
-func (j *Job) Started() bool { return j.origin == replicated }
+// started reports whether this rank has the job's state, which it gets in its first [Job.Next].
+func (j *Job) started() bool { return j.origin == replicated }
 
-// Admissions returns how often the job has passed its state to joining ranks. After [Job.Next], it is
-// the same on all ranks. Ranks that join together count once.
-func (j *Job) Admissions() int { return int(j.history.admissions) }
-
-// JoinedAt returns the value of [Job.Admissions] just after this rank received the state. It is 0 for
-// the ranks that started the job, and while [Job.Joining] is true.
+// JoinedAt tells when this rank joined. The job numbers the times that it passes its state to joining ranks, from 1,
+// and JoinedAt returns that number. Ranks that join together have the same number. It is 0 for the ranks that
+// started the job, and while [Job.Joining] is true.
 func (j *Job) JoinedAt() int { return int(j.joinedAt) }
-
-// FailAfterClose makes [Job.Next] fail with cause once another rank has called [Job.Close]. It is for programs
-// in which one rank's Close means that training is over. By default, the other ranks continue without that
-// rank. All ranks must call FailAfterClose, or none.
-//
-// Two kinds of Close do not have this effect: that of a rank that has called [Job.Leave], and that of a rank
-// that joined later than the most senior one.
-func (j *Job) FailAfterClose(cause error) { j.afterClose = cause }
 
 // Shard returns this rank's part [first, end) of a batch of n samples in the current step. The sizes
 // of the parts differ by at most one, and may be zero. The result changes only in [Job.Next], before the
@@ -384,8 +365,8 @@ func partition(n, index, parts int) (first, end int) {
 // Config returns the job's configuration, with the defaults of this package filled in.
 func (j *Job) Config() Config { return j.cfg }
 
-// Logger returns the logger of Config.Group, or else the default logger.
-func (j *Job) Logger() *slog.Logger { return cmp.Or(j.cfg.Group.Logger, slog.Default()) }
+// logger returns the logger of Config.Group, or else the default logger.
+func (j *Job) logger() *slog.Logger { return cmp.Or(j.cfg.Group.Logger, slog.Default()) }
 
 // Stop makes [Job.Next] return [ErrStopped] on all ranks before the same step. One rank's call is
 // enough. The ranks can still evaluate the model afterward.

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -23,13 +24,13 @@ func TestNextCopiesMostAdvancedState(t *testing.T) {
 		// Ranks 1 and 2 are equally advanced, so the lower one is the source.
 		x := []int32{int32(j.Rank())}
 		if j.Rank() > 0 {
-			require.NoError(t, j.SetStep(7))
+			require.NoError(t, adapter.Of(j).SetStep(7))
 		}
 
 		require.NoError(t, j.Next(ctx, Tensors{NewTensor("x", x)}))
 		assert.Equal(t, []int32{1}, x)
 		assert.Equal(t, 7, j.Step())
-		assert.ErrorIs(t, j.SetStep(1), allreduce.ErrInvalid)
+		assert.ErrorIs(t, adapter.Of(j).SetStep(1), allreduce.ErrInvalid)
 	})
 }
 
@@ -172,7 +173,7 @@ func TestJoiningRanks(t *testing.T) {
 	valid := func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
 		assert.True(t, j.Joining())
-		assert.NoError(t, j.SetStep(1<<40), "a running job takes precedence over a checkpoint")
+		assert.NoError(t, adapter.Of(j).SetStep(1<<40), "a running job takes precedence over a checkpoint")
 
 		assert.NoError(t, m.step(ctx, 1))
 		assert.Greater(t, j.Step(), 3)
@@ -417,7 +418,7 @@ func TestDivergenceBetweenCallsOfNext(t *testing.T) {
 		second := newReducer[float32](t, j, 0)
 
 		// Next sees the odd steps, none of which is a multiple of CheckEvery.
-		err := j.SetStep(1)
+		err := adapter.Of(j).SetStep(1)
 		for err == nil && j.Step() < 20 {
 			err = m.step(ctx, 1)
 			if err == nil {

@@ -30,7 +30,7 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 		j.adopt(g)
 		if j.speaksForJob() {
 			joining := len(j.joiners.ranks)
-			j.Logger().Warn("continuing with the remaining ranks", "step", j.step, "ranks", g.Size()-joining,
+			j.logger().Warn("continuing with the remaining ranks", "step", j.step, "ranks", g.Size()-joining,
 				"joining", joining, "cause", cause)
 		}
 		cause = j.convene(ctx, j.currentStage()) // another rank may fail meanwhile

@@ -678,7 +678,7 @@ func (r *reducer) checkBatch(method string, samples int) bool {
 	switch {
 	case r.entries == nil:
 		r.misuse("%s: the reducer is closed", method)
-	case !r.job.Started():
+	case !r.job.started():
 		r.misuse("%s: call Job.Next first", method)
 	case r.job.reducing:
 		r.misuse("%s: a step is in progress; call Wait first", method)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -343,7 +344,7 @@ func TestStepDoesNotAllocate(t *testing.T) {
 					r.Ready(0, gradient)
 					return nil
 				})
-				_ = j.Exchange(ctx, Note{1}, func(Round) error { return nil })
+				_ = adapter.Of(j).Exchange(ctx, adapter.Note{1}, func(adapter.Round) error { return nil })
 				_, err = j.Mean(ctx, 1, 1)
 			}
 

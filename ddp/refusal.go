@@ -38,7 +38,7 @@ func (j *Job) reportRefusal() {
 		groupName = cmp.Or(group.Name, launcher.DefaultName)
 	}
 	if err := notify.Refuse(path, groupName); err != nil {
-		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may restart this rank in vain", "cause", err)
+		j.logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may restart this rank in vain", "cause", err)
 	}
 }
 

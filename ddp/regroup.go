@@ -38,7 +38,7 @@ func (j *Job) regrouping() bool { return j.history.sharded && j.history.changedI
 // It runs before the ranks convene, so that their greetings carry the change. A rank that has committed one more
 // transaction than the others thus makes them all regroup in the transaction after that one.
 func (j *Job) noteLosses(g *allreduce.Group) {
-	if j.Started() && !j.history.sharded { // a job that has started without parts never regroups
+	if j.started() && !j.history.sharded { // a job that has started without parts never regroups
 		return
 	}
 

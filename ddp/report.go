@@ -17,15 +17,12 @@ import (
 // call themselves. A [Reducer] sees only gradients, so without the call the scheduler learns just [Job.Step].
 //
 // The scheduler receives the mean of rank 0's losses about once a second. ReportLoss neither blocks nor
-// communicates, and does nothing unless the job is [Job.Scheduled]. Use [Job.Mean] to average the ranks' losses.
+// communicates, and does nothing unless a scheduler has started the job and set RINGO_LEASE_DIR. Use [Job.Mean] to
+// average the ranks' losses.
 func (j *Job) ReportLoss(loss float64, steps int) {
 	j.scheduler.setPosition(j.rank, j.step)
 	j.scheduler.addLoss(loss, max(steps, 0))
 }
-
-// Scheduled reports whether a scheduler has started the job and set RINGO_LEASE_DIR. It then receives the
-// job's progress, and can preempt it with the effect of [Job.Stop].
-func (j *Job) Scheduled() bool { return j.scheduler != nil }
 
 const (
 	revocationPoll = 100 * time.Millisecond

@@ -59,7 +59,7 @@ func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) e
 	}
 
 	compared := state
-	if !j.Started() {
+	if !j.started() {
 		compared = nil // the ranks' states may still differ
 	}
 
@@ -171,14 +171,6 @@ func decodeError(encoded []byte) error {
 	}
 	return errors.New(text)
 }
-
-// RequestSave makes [Job.SaveRequested] true on all ranks after the same call of [Job.Next]. One rank's
-// call is enough. Use it for timers, which fire at a different step on each rank.
-func (j *Job) RequestSave() { j.save.made.Store(true) }
-
-// SaveRequested reports whether any rank has called [Job.RequestSave]. The result is the same on all
-// ranks. It becomes true only in [Job.Next], and false only in [Job.Save], even if writing fails.
-func (j *Job) SaveRequested() bool { return j.history.saveRequestedIn > j.history.savedIn }
 
 // clearSaveRequest also clears requests that were made during Save, since the state has not changed.
 func (j *Job) clearSaveRequest() {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // A writeCounter counts the calls of write by the initial rank of the caller.
@@ -62,7 +63,7 @@ func TestSaveWritesOnce(t *testing.T) {
 		"before Next": {
 			before: func(_ context.Context, m *model) {
 				m.weights[0] = float32(m.job.Rank())
-				assert.NoError(t, m.job.SetStep(min(m.job.Rank(), 1)))
+				assert.NoError(t, adapter.Of(m.job).SetStep(min(m.job.Rank(), 1)))
 			},
 			writes: [3]int32{0, 1, 0},
 		},
@@ -114,23 +115,23 @@ func TestRequestSave(t *testing.T) {
 		rank := j.Rank()
 		require.NoError(t, m.train(ctx, 1))
 		if rank == 2 {
-			j.RequestSave()
+			adapter.Of(j).RequestSave()
 		}
-		assert.False(t, j.SaveRequested())
+		assert.False(t, adapter.Of(j).SaveRequested())
 
 		for range 2 {
 			require.NoError(t, m.step(ctx, 1))
-			assert.True(t, j.SaveRequested())
+			assert.True(t, adapter.Of(j).SaveRequested())
 		}
 
-		j.RequestSave() // the same Save satisfies this request
+		adapter.Of(j).RequestSave() // the same Save satisfies this request
 		splitCommit(j, committed)
 		err := j.Save(ctx, m.state, writes.by(rank))
 		if rank < 2 {
 			require.NoError(t, err)
-			assert.False(t, j.SaveRequested())
+			assert.False(t, adapter.Of(j).SaveRequested())
 			require.NoError(t, m.step(ctx, 1))
-			assert.False(t, j.SaveRequested())
+			assert.False(t, adapter.Of(j).SaveRequested())
 		}
 	})
 	assert.Equal(t, [3]int32{1, 0, 0}, writes.counts())
@@ -143,10 +144,10 @@ func TestRequestSaveThroughFailures(t *testing.T) {
 		newCluster(t, Config{}, allreducetest.FailRank(2, operation)).run(3, func(ctx context.Context, j *Job) {
 			rank := j.Rank()
 			if rank == 2 {
-				j.RequestSave()
+				adapter.Of(j).RequestSave()
 			}
 			if j.Next(ctx, Tensors{}) == nil {
-				requested[rank] = j.SaveRequested()
+				requested[rank] = adapter.Of(j).SaveRequested()
 			}
 		})
 		assert.Equal(t, []bool{operation > 2, operation > 2}, requested[:2], "operation %d", operation)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // Each function differs on the rank that has joined, for which odd is 1 instead of 0.
@@ -29,7 +30,7 @@ func TestJuniorRankFailsAlone(t *testing.T) {
 		},
 		"rank 2 has a sampler": func(ctx context.Context, m *model, odd int) error {
 			(&Sampler{samples: 9, batchSize: 3, seed: uint64(odd)}).Shard(m.job)
-			return m.job.Exchange(ctx, Note{}, func(Round) error { return nil })
+			return adapter.Of(m.job).Exchange(ctx, adapter.Note{}, func(adapter.Round) error { return nil })
 		},
 		"rank 2 has tensor": func(ctx context.Context, m *model, odd int) error {
 			return m.job.Sync(ctx, Tensors{NewTensor("x", make([]int, 1+odd))})
@@ -58,7 +59,7 @@ func TestRequire(t *testing.T) {
 	newCluster(t, Config{}).runWithJoiner(2, func(ctx context.Context, m *model) {
 		j := m.job
 		requireSame := func(value int) error {
-			return j.Exchange(ctx, Note{uint64(value)}, func(r Round) error {
+			return adapter.Of(j).Exchange(ctx, adapter.Note{uint64(value)}, func(r adapter.Round) error {
 				differs := func(rank int) bool { return r.Note(rank) != r.Note(r.Senior()) }
 				return r.Require(r.Senior(), differs, func(rank int) error {
 					return fmt.Errorf("%w: rank %d differs", allreduce.ErrMismatch, rank)
@@ -89,13 +90,13 @@ func TestSeniority(t *testing.T) {
 			if joinedAt == 1 {
 				c.start(2, 3, member(2))
 			}
-			for j.Admissions() < 2 {
+			for adapter.Of(j).Admissions() < 2 {
 				require.NoError(t, m.step(ctx, 1))
 			}
 			assert.Equal(t, joinedAt, j.JoinedAt())
 			assert.Equal(t, []int{1, 0, 2}[joinedAt], j.Rank())
 
-			require.NoError(t, j.Exchange(ctx, Note{}, func(r Round) error {
+			require.NoError(t, adapter.Of(j).Exchange(ctx, adapter.Note{}, func(r adapter.Round) error {
 				assert.Equal(t, 1, r.Senior())
 				assert.Equal(t, 0, r.SeniorAmong(func(rank int) bool { return rank != 1 }))
 				assert.Equal(t, -1, r.SeniorAmong(func(int) bool { return false }))
@@ -161,7 +162,7 @@ func TestFailAfterClose(t *testing.T) {
 				return
 			}
 
-			j.FailAfterClose(io.EOF)
+			adapter.Of(j).FailAfterClose(io.EOF)
 			if err := j.Next(ctx, m.state); name == "close" {
 				assert.ErrorIs(t, err, io.EOF)
 			} else {
@@ -177,8 +178,8 @@ func TestExchangeRepeatsWithoutFailedRank(t *testing.T) {
 		require.NoError(t, j.Next(ctx, Tensors{}))
 		rank := uint64(j.Rank())
 
-		var seen []Note
-		err := j.Exchange(ctx, Note{7: rank}, func(r Round) error {
+		var seen []adapter.Note
+		err := adapter.Of(j).Exchange(ctx, adapter.Note{7: rank}, func(r adapter.Round) error {
 			if rank == 1 {
 				return io.ErrUnexpectedEOF
 			}
@@ -194,7 +195,7 @@ func TestExchangeRepeatsWithoutFailedRank(t *testing.T) {
 		}
 
 		require.NoError(t, err)
-		assert.Equal(t, []Note{{7: 0}, {7: 2}}, seen)
+		assert.Equal(t, []adapter.Note{{7: 0}, {7: 2}}, seen)
 		j.EndStep()
 		assert.Equal(t, 1, j.Step())
 	})
@@ -215,7 +216,7 @@ func TestIsLeader(t *testing.T) {
 			return
 		}
 
-		for j.Admissions() == 0 {
+		for adapter.Of(j).Admissions() == 0 {
 			require.NoError(t, m.step(ctx, 1))
 		}
 		assert.Equal(t, j.launchRank == 1, j.IsLeader())

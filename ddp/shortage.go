@@ -21,7 +21,7 @@ func (j *Job) reportShortage() (end func()) {
 
 	warn := func(err error) {
 		if err != nil {
-			j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the wait for replacements", "cause", err)
+			j.logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the wait for replacements", "cause", err)
 		}
 	}
 

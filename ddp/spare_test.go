@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -104,13 +105,13 @@ func (r *spareRun) train(ctx context.Context, job *ddp.Job) error {
 	defer reducer.Close()
 
 	for job.Step() < spareRunSteps {
-		fence := job.Fence()
+		fence := adapter.Of(job).Fence()
 		if err := job.Next(ctx, state); err != nil {
 			return err
 		}
 
 		// After a failure in Next, other ranks may have begun the step already.
-		if undisturbed := job.Fence() == fence; undisturbed {
+		if undisturbed := adapter.Of(job).Fence() == fence; undisturbed {
 			assert.Equal(r.t, spareRunRanks, job.Size(), "at the start of step %d", job.Step())
 		}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // A lazyState is a Restorer that counts its calls.
@@ -49,7 +50,7 @@ func someTensors() []Tensor {
 func TestRestorer(t *testing.T) {
 	c := newCluster(t, Config{CheckEvery: -1})
 	check := func(j *Job, s *lazyState, reads, restores int) {
-		assert.Equal(t, 1, j.Admissions())
+		assert.Equal(t, 1, adapter.Of(j).Admissions())
 		assert.Equal(t, []int{reads, restores}, []int{s.reads, s.restores})
 		if assert.Len(t, s.tensors, 3) {
 			assert.Equal(t, someTensors()[0], s.tensors[0])
@@ -73,7 +74,7 @@ func TestRestorer(t *testing.T) {
 			s.tensors = someTensors()
 			c.start(2, 3, broken)
 		}
-		for j.Admissions() == 0 {
+		for adapter.Of(j).Admissions() == 0 {
 			require.NoError(t, j.Next(ctx, s))
 		}
 

@@ -33,7 +33,7 @@ import (
 // Next returns [ErrStopped] or [ErrLeft] on request. It compares checksums of the state every Config.CheckEvery
 // steps, before a rank leaves, and before a rank joins a job with sharded tensors. If they differ, it returns
 // [ErrDiverged] with the rank and the tensor. It returns [allreduce.ErrInvalid] if the state has changed since
-// a [Job.Checkpoint] at this step; see [Job.VerifyCheckpoint].
+// a [Job.Checkpoint] at this step.
 func (j *Job) Next(ctx context.Context, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	if saved := j.checkpoints.latest; saved != nil && saved.first.step != j.step {
 		j.checkpoints.latest = nil // a job that resumes from that checkpoint repeats the step since, with all its changes
 	}
-	if err := j.VerifyCheckpoint(ctx, state); err != nil {
+	if err := j.verifyCheckpoint(ctx, state); err != nil {
 		return err
 	}
 
@@ -256,7 +256,7 @@ func (j *Job) awaitReplacements(ctx context.Context, start *stepStart) error {
 		start.deadline = time.Now().Add(j.joinTimeout)
 		start.endWait = j.reportShortage()
 		if j.speaksForJob() {
-			j.Logger().Warn("waiting for replacements", "step", j.step, "ranks", j.whole.Size(), "min_size", j.minSize)
+			j.logger().Warn("waiting for replacements", "step", j.step, "ranks", j.whole.Size(), "min_size", j.minSize)
 		}
 	}
 
@@ -288,7 +288,7 @@ func (j *Job) replicate(ctx context.Context) error {
 	source := j.statuses[j.senior()]
 
 	// The other ranks take part only for the sake of those that lack the state.
-	lacksState := !j.Started()
+	lacksState := !j.started()
 	copied, err := j.transfer(ctx, j.state, lacksState)
 	if !copied || !lacksState {
 		return err
@@ -338,7 +338,7 @@ func (j *Job) mustCompare() bool {
 
 // prepareComparison makes the next round of startStep compare the states.
 func (j *Job) prepareComparison(start *stepStart) (err error) {
-	if j.Started() && !start.sums.valid {
+	if j.started() && !start.sums.valid {
 		start.sums, err = j.checksum(j.state)
 	}
 	return err

@@ -23,6 +23,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // A status is what each rank sends to all others at the start of a transaction.
@@ -30,9 +31,9 @@ type status struct {
 	history
 	commits, step, joinedAt int64
 	samples                 int64
-	shards                  int64   // the number of ranks among which this rank has divided the batch
-	sum                     float64 // of Mean
-	note                    Note    // of Exchange
+	shards                  int64        // the number of ranks among which this rank has divided the batch
+	sum                     float64      // of Mean
+	note                    adapter.Note // of control.Exchange
 	samplers                samplerSummary
 	layout                  uint32 // of a reducer
 	checksum                uint32 // of the state, if checked is set
@@ -50,7 +51,7 @@ type status struct {
 type history struct {
 	admissions      int64
 	changedIn       int64 // the latest transaction in which the ranks with the state changed; see regroup.go
-	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see Job.FailAfterClose
+	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see control.FailAfterClose
 	leaveSeenIn     int64 // the latest Next in which a rank left
 	saveRequestedIn int64 // the latest Next that saw a request to save
 	savedIn         int64 // the latest Save

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -58,7 +59,7 @@ func TestRanksReceiveOnlyWhatDiffers(t *testing.T) {
 			state.tensors = append(state.tensors, tensor)
 		}
 		if j.Rank() == source {
-			require.NoError(t, j.SetStep(1))
+			require.NoError(t, adapter.Of(j).SetStep(1))
 		}
 
 		require.NoError(t, j.Next(ctx, state))
@@ -85,7 +86,7 @@ func TestAdmissionAllocatesNoCopy(t *testing.T) {
 				assert.NoError(t, j.Next(ctx, Tensors{NewTensor("w", received)}))
 			})
 		}
-		for j.Admissions() == 0 {
+		for adapter.Of(j).Admissions() == 0 {
 			compute()
 			require.NoError(t, j.Next(ctx, state))
 		}

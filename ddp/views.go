@@ -234,7 +234,7 @@ func (j *Job) watchViews() error {
 
 	w.reviewed = true
 	if stale := w.findStale(tensors, sums); stale != "" {
-		j.Logger().Warn("no rank can join and Checkpoint will fail, because a tensor "+staleAdvice, "tensor", stale)
+		j.logger().Warn("no rank can join and Checkpoint will fail, because a tensor "+staleAdvice, "tensor", stale)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // scriptVariable tells the scenario "ddp" what its processes do. It has words such as "1.2=abort", which stands
@@ -110,7 +111,7 @@ func trainAs(action string) error {
 	}
 
 	for done := false; !done || action == "doomed"; {
-		isFirst := !job.Started()
+		isFirst := !adapter.Of(job).Started()
 		if err := job.Next(ctx, state); err != nil {
 			return err
 		}

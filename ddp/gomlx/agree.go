@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -34,25 +34,25 @@ var purposeNames = map[purpose]string{
 // A round is one attempt at a transaction. Each rank starts it by sending a note of type N to all others, which
 // describes what the rank is about to do. If a rank fails, the survivors start another round.
 type round[N any] struct {
-	ddp.Round
+	adapter.Round
 	ctx   context.Context
 	notes []N // by rank
 }
 
-// transact runs f as a transaction, as [ddp.Job.Exchange] does. Before it calls f, it checks that all ranks
+// transact runs f as a transaction, as [adapter.Control.Exchange] does. Before it calls f, it checks that all ranks
 // have passed the same purpose and have the same declared values.
 //
 // own is this rank's note. It must contain no pointers, and all calls with the same purpose must use the same
-// type N. In the ddp.Note that is sent, the first word holds the purpose and the checksum of the declared
+// type N. In the adapter.Note that is sent, the first word holds the purpose and the checksum of the declared
 // values, and the other words hold the bytes of own.
 func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error {
-	encoded := ddp.Note{uint64(b.calls.checksum)<<32 | uint64(p)}
+	encoded := adapter.Note{uint64(b.calls.checksum)<<32 | uint64(p)}
 	payload := mem.Of([]N{own}).Bytes()
 	if n := copy(mem.Of(encoded[1:]).Bytes(), payload); n < len(payload) {
 		return invalidf("the note for %s has %d bytes, want at most %d", purposeNames[p], len(payload), n)
 	}
 
-	return b.job.Exchange(b.ctx, encoded, func(r ddp.Round) error {
+	return b.control.Exchange(b.ctx, encoded, func(r adapter.Round) error {
 		if err := requireSamePurpose(r); err != nil {
 			return err
 		}
@@ -63,7 +63,7 @@ func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error
 	})
 }
 
-func requireSamePurpose(r ddp.Round) error {
+func requireSamePurpose(r adapter.Round) error {
 	purposeOf := func(rank int) purpose { return purpose(r.Note(rank)[0]) }
 
 	senior := r.Senior()
@@ -75,7 +75,7 @@ func requireSamePurpose(r ddp.Round) error {
 	})
 }
 
-func requireSameValues(r ddp.Round) error {
+func requireSameValues(r adapter.Round) error {
 	checksumOf := func(rank int) uint64 { return r.Note(rank)[0] >> 32 }
 
 	senior := r.Senior()
@@ -87,7 +87,7 @@ func requireSameValues(r ddp.Round) error {
 }
 
 // decodeNotes returns the notes of all ranks, which must have the same purpose.
-func decodeNotes[N any](r ddp.Round) []N {
+func decodeNotes[N any](r adapter.Round) []N {
 	notes := make([]N, r.Group().Size())
 	for rank := range notes {
 		encoded := r.Note(rank)
@@ -118,7 +118,7 @@ type batchNoter interface{ batch() batchNote }
 func (n batchNote) batch() batchNote { return n }
 
 // requireSameBatch checks that all ranks that have rows have the same checksum for the batch x.
-// [ddp.Round.Require] decides which ranks get the error.
+// [adapter.Round.Require] decides which ranks get the error.
 func requireSameBatch[N batchNoter](r round[N], x *batch) error {
 	reference := seniorWithRows(r)
 	if reference < 0 {

@@ -461,7 +461,7 @@ func (c *calls) arrive(r *replica) error {
 // obstacle, it returns false for a limited number of steps, since a better position may follow; see maxDeferral.
 func (c *calls) isDue() bool {
 	b, s := c.backend, &c.backend.state
-	if !s.declared || s.position.Undeclared || !b.job.Started() {
+	if !s.declared || s.position.Undeclared || !b.control.Started() {
 		return true
 	}
 

@@ -41,8 +41,9 @@ import (
 // A program that runs a train.Loop after such a loop must call Save in between, with the handler that it has passed
 // to Resume, even if that is nil.
 //
-// The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, another job
-// has taken it over. Save then writes nothing, and all ranks leave the job with [ddp.ErrSuperseded].
+// The name of the checkpoint ends with the job's fencing number; see [allreduce.Group.Fence]. If the directory has
+// one with a higher number, another job has taken it over. Save then writes nothing, and all ranks leave the job with
+// [ddp.ErrSuperseded].
 func (b *Backend) Save(h *checkpoint.Handler) error {
 	if h == nil {
 		if b.saves.state.Handler == nil {
@@ -187,7 +188,7 @@ func (s *saves) write(h handler, asOfEnd bool) (err error) {
 	// The job's other directories may be on the same disk, and their next checkpoint may never come.
 	for _, other := range s.handlers() {
 		if !other.loadsOnly && other.Dir() != "" && other.Dir() != h.Dir() {
-			other.deleteLeftovers(b.job.Fence())
+			other.deleteLeftovers(b.control.Fence())
 		}
 	}
 
@@ -261,7 +262,7 @@ func (s *saves) announce() {
 	// Repeat the request before every Job.Next, because any call of Job.Save clears it, including a call by the
 	// program.
 	if len(s.requests) > 0 {
-		s.backend.job.RequestSave()
+		s.backend.control.RequestSave()
 	}
 }
 
@@ -293,7 +294,7 @@ func (s *saves) serve(withState, asOfEnd bool) error {
 
 	// Go on if the job has a request but no rank does. The rank that made the request has then failed, and
 	// Job.Save must still clear it.
-	if err != nil || (!anyDue && !b.job.SaveRequested()) {
+	if err != nil || (!anyDue && !b.control.SaveRequested()) {
 		return err
 	}
 
@@ -333,7 +334,7 @@ func (s *saves) writeRequests(selected func(handler) bool, asOfEnd bool) error {
 
 // beforeStep writes the checkpoints that any rank had requested before Job.Next.
 func (s *saves) beforeStep() error {
-	if !s.backend.job.SaveRequested() {
+	if !s.backend.control.SaveRequested() {
 		return nil
 	}
 	return s.serve(true, false)
@@ -495,7 +496,7 @@ func (s *saves) warnOfDirectSaves() {
 	b := s.backend
 	for _, h := range s.noteHandlers() {
 		if b.job.Size() > 1 || b.state.declared {
-			b.job.Logger().Warn("the program has called Save on a checkpoint.Handler, which can lose checkpoints and "+
+			b.control.Logger().Warn("the program has called Save on a checkpoint.Handler, which can lose checkpoints and "+
 				"omits the state; pass the handler to Backend.Save or SaveOnStepFn", "directory", h.Dir())
 		}
 	}

@@ -31,7 +31,7 @@ type concatPass struct {
 	dataset *shardedDataset
 
 	current *batch // from more until take
-	// measuredAt is the value of Job.Admissions at the latest call of measure, or -1 if more has skipped that
+	// measuredAt is the value of Control.Admissions at the latest call of measure, or -1 if more has skipped that
 	// call. If ranks have joined since, take must measure again.
 	measuredAt int
 	spec       any   // of this rank's latest batch
@@ -54,7 +54,7 @@ func (p *concatPass) more() (bool, error) {
 }
 
 func (p *concatPass) take() (*batch, error) {
-	if p.measuredAt != p.dataset.backend.job.Admissions() {
+	if p.measuredAt != p.dataset.backend.control.Admissions() {
 		if err := p.measure(); err != nil {
 			return nil, err
 		}
@@ -116,7 +116,7 @@ func (p *concatPass) measure() error {
 		return err
 	}
 
-	p.measuredAt = b.job.Admissions()
+	p.measuredAt = b.control.Admissions()
 	p.warnIfSmaller()
 	return nil
 }
@@ -166,7 +166,7 @@ func (p *concatPass) shareHeader(r round[batchNote]) (err error) {
 func (p *concatPass) warnIfSmaller() {
 	b := p.dataset.backend
 	if b.job.Size() < b.concatSize && b.job.Rank() == 0 {
-		b.job.Logger().Warn("the data of the ranks that are gone is missing from training",
+		b.control.Logger().Warn("the data of the ranks that are gone is missing from training",
 			"dataset", p.source.Name(), "step", b.job.Step(), "ranks", b.job.Size())
 	}
 	b.concatSize = b.job.Size()

@@ -20,6 +20,7 @@ import (
 	"github.com/gomlx/gomlx/support/sets"
 
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // A handler is a checkpoint.Handler that any rank can save with.
@@ -255,7 +256,7 @@ func (h handler) excludesParam(path string) bool {
 	return !h.includesParams || h.excludedParams.Has(key) || h.excludedParams.Has(path)
 }
 
-// The adapter appends a checksum of both files and the job's fencing number (see ddp.Job.Fence) to GoMLX's name
+// The adapter appends a checksum of both files and the job's fencing number (see adapter.Control.Fence) to GoMLX's name
 // of a checkpoint. The names of its temporary directories also end with the fencing number.
 const (
 	checksumLabel = "-crc-"
@@ -343,7 +344,7 @@ func checksumFiles(path string) (string, error) {
 // write adds a checkpoint of job to the directory, and then deletes the oldest ones.
 func (h handler) write(c contents, job *ddp.Job) error {
 	dir := h.Dir()
-	fence := job.Fence()
+	fence := adapter.Of(job).Fence()
 	if err := h.makeRoom(job); err != nil {
 		return err
 	}
@@ -389,12 +390,12 @@ func (h handler) claim(job *ddp.Job) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return existing, job.Claim(h.Dir(), highestFence(existing))
+	return existing, adapter.Of(job).Claim(h.Dir(), highestFence(existing))
 }
 
 // makeRoom deletes all that a killed writer would have deleted, since the coming checkpoint may need its room.
 func (h handler) makeRoom(job *ddp.Job) error {
-	h.deleteLeftovers(job.Fence()) // first, because even claim needs room
+	h.deleteLeftovers(adapter.Of(job).Fence()) // first, because even claim needs room
 
 	existing, err := h.claim(job)
 	if err != nil || len(existing) == 0 {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
@@ -286,7 +287,7 @@ func TestJoiningRankLoadsOtherSamples(t *testing.T) {
 			if b.Job().Step() == 10 {
 				cluster.Start(1, 2, joiner)
 			}
-			if b.Job().Admissions() > 0 {
+			if adapter.Of(b.Job()).Admissions() > 0 {
 				b.Job().Stop()
 			}
 		}), ddp.ErrStopped)

@@ -103,7 +103,7 @@ func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, 
 // every rank would log alike.
 func (b *Backend) logOnLeader() *slog.Logger {
 	if b.job.IsLeader() {
-		return b.job.Logger()
+		return b.control.Logger()
 	}
 	return slog.New(slog.DiscardHandler)
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
@@ -142,7 +143,7 @@ func (s *scenario) rank(ctx context.Context, group allreduce.Config) error {
 	job := b.Job()
 	joinedAt := 0
 	programs, err := s.program(b, func() error {
-		if joinedAt == 0 && job.Admissions() > 0 {
+		if joinedAt == 0 && adapter.Of(job).Admissions() > 0 {
 			joinedAt = job.Step()
 		}
 
@@ -793,7 +794,7 @@ func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
 
 	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
 		p := must(resumeProgram(b, options{}))
-		for b.Job().Admissions() == 0 {
+		for adapter.Of(b.Job()).Admissions() == 0 {
 			require.NoError(t, p.iteration(span(0, 4)))
 			if b.Job().Step() == 1 {
 				cluster.Start(1, 2, joiner)
@@ -809,7 +810,7 @@ func TestReplacementOutlivesRankThatClosesEarly(t *testing.T) {
 	rank = func(ctx context.Context, group allreduce.Config) error {
 		return onBackend(strict, func(b *gomlx.Backend) {
 			p := must(resumeProgram(b, options{}))
-			for stepsTogether := 0; stepsTogether < 4; stepsTogether += b.Job().Admissions() {
+			for stepsTogether := 0; stepsTogether < 4; stepsTogether += adapter.Of(b.Job()).Admissions() {
 				if group.Rank == 0 && stepsTogether == 1 {
 					b.Job().Leave()
 					return
@@ -840,10 +841,10 @@ func TestReplacementsAfterCloseDuringRun(t *testing.T) {
 			switch {
 			case job.Step() == 1:
 				cluster.Start(1, 2, onBackend(strict, rank))
-			case job.JoinedAt() == 0 && job.Admissions() == 1:
+			case job.JoinedAt() == 0 && adapter.Of(job).Admissions() == 1:
 				job.Leave()
 				return errLocal
-			case job.Admissions() == 2:
+			case adapter.Of(job).Admissions() == 2:
 				job.Stop()
 			}
 			return nil

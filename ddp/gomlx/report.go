@@ -24,7 +24,7 @@ func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) {
 // reportLoss passes the batch's loss, which is the first of a step's results, to [ddp.Job.ReportLoss]. Reading
 // the loss waits for the device, so reportLoss does nothing unless the job has a scheduler.
 func (b *Backend) reportLoss(results []*tensors.Tensor, steps int) {
-	if b.job.Scheduled() {
+	if b.control.Scheduled() {
 		b.job.ReportLoss(shapes.ConvertTo[float64](results[0].Value()), steps)
 	}
 }

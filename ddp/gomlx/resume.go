@@ -65,7 +65,7 @@ import (
 // errors of [ddp.Job.Next].
 func (b *Backend) Resume(saved *checkpoint.Handler, more ...any) error {
 	s := &b.state
-	if s.declared || b.job.Started() {
+	if s.declared || b.control.Started() {
 		return invalidf("Resume: call it once, before the first step")
 	}
 	if err := b.declare(saved, more); err != nil {
@@ -161,7 +161,7 @@ func (b *Backend) loadCheckpoint() error {
 	if err != nil || h.Handler == nil {
 		return err
 	}
-	return b.job.Claim(h.Dir(), fenceOf(name))
+	return b.control.Claim(h.Dir(), fenceOf(name))
 }
 
 // loadNamed loads the state from the checkpoint with the given name.

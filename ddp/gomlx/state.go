@@ -295,8 +295,8 @@ func (s *state) load(list []ddp.Tensor) error {
 	}
 
 	s.position = h.Position
-	if job := s.backend.job; !job.Started() && !job.Joining() {
-		return job.SetStep(h.Step)
+	if b := s.backend; !b.control.Started() && !b.job.Joining() {
+		return b.control.SetStep(h.Step)
 	}
 	return nil
 }

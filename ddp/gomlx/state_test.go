@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 )
 
 // FuzzLoadState loads a checkpoint that has one variable and the given manifest. That may fail, but not panic.
@@ -66,5 +67,5 @@ func TestHeaderOfAnotherVersion(t *testing.T) {
 }
 
 func TestNoteThatIsTooLong(t *testing.T) {
-	assert.ErrorIs(t, transact(new(Backend), forSaving, ddp.Note{}, nil), allreduce.ErrInvalid)
+	assert.ErrorIs(t, transact(new(Backend), forSaving, adapter.Note{}, nil), allreduce.ErrInvalid)
 }

@@ -77,7 +77,7 @@ func (b *Backend) parentOfTrainStep() parent {
 var errTrainsAfterStop = invalidf("the job has stopped and cannot train any more; to end only one run, " +
 	"return an error from a hook that runs on all ranks")
 
-// errEndedElsewhere is the argument of ddp.Job.FailAfterClose.
+// errEndedElsewhere is the argument of adapter.Control.FailAfterClose.
 var errEndedElsewhere = mismatchf("a rank has ended training and closed the job, but this one continues; to stop early, " +
 	"decide alike on all ranks, and pass the values that decide it, such as counters or the best loss, to " +
 	"Backend.Resume; to end all of the job's training from one rank, call Job.Stop")
@@ -131,7 +131,7 @@ func (b *Backend) use(r *replica) error {
 	switch {
 	case s.declared: // Job.Next compares all declared stores
 		return nil
-	case !b.job.Started():
+	case !b.control.Started():
 		return b.offerStep(r.trainer.Store())
 	case switched:
 		return r.checkIfDue()
@@ -146,7 +146,7 @@ func (b *Backend) offerStep(store *model.Store) error {
 	if store.GetVariable(globalStepPath) == nil {
 		return nil
 	}
-	return b.job.SetStep(int(optimizer.GetGlobalStep(store)))
+	return b.control.SetStep(int(optimizer.GetGlobalStep(store)))
 }
 
 // startStep precedes each batch that trains r. nested reports whether its run or TrainStep has a parent.
@@ -170,7 +170,7 @@ func (b *Backend) nextIfDue() error {
 	}
 
 	b.calls.beforeNext()
-	if !b.job.Started() {
+	if !b.control.Started() {
 		b.state.offer()
 		b.saves.requestInitial()
 	}
@@ -181,10 +181,10 @@ func (b *Backend) nextIfDue() error {
 func (b *Backend) next() error {
 	b.saves.announce()
 
-	admissions := b.job.Admissions()
-	b.justAdmitted = !b.job.Started()
+	admissions := b.control.Admissions()
+	b.justAdmitted = !b.control.Started()
 	b.err = b.job.Next(b.ctx, &b.state)
-	b.justAdmitted = b.justAdmitted || b.job.Admissions() != admissions
+	b.justAdmitted = b.justAdmitted || b.control.Admissions() != admissions
 
 	b.state.inbox.discard()
 	b.stepBegun = b.err == nil

@@ -37,6 +37,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/adapter"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -133,7 +134,7 @@ func newSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 	}
 
 	// Only the first Next copies the weights, and a joining rank receives those of one solver.
-	if job.Started() {
+	if adapter.Of(job).Started() {
 		return nil, fmt.Errorf("ddp/gorgonia: %w: cannot add the solver %T to a job that already has a solver or has "+
 			"called Next; pass the weights of all models to one call of NewSolver", allreduce.ErrNotSupported, inner)
 	}
@@ -177,7 +178,7 @@ func hasPrivateState(solver gg.Solver) bool {
 // shard, and call Step again.
 //
 // Step returns [allreduce.ErrInvalid] if the weights or the state of the inner solver have changed since
-// [Solver.Checkpoint]; see [ddp.Job.VerifyCheckpoint].
+// [Solver.Checkpoint]; see [ddp.Job.Checkpoint].
 func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	gradients, err := gradientsOf[T](s.state.weights, model)
 	if err != nil {
@@ -198,7 +199,7 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	}
 
 	// This comes after the reduction, because a recovery before it would invalidate the program's shard.
-	if err := s.job.VerifyCheckpoint(s.ctx, &s.state); errors.Is(err, allreduce.ErrInvalid) {
+	if err := adapter.Of(s.job).VerifyCheckpoint(s.ctx); errors.Is(err, allreduce.ErrInvalid) {
 		return fmt.Errorf("%w; with Gorgonia, make the change in the Step method of the inner solver", err)
 	} else if err != nil {
 		return err
@@ -238,7 +239,7 @@ func (s *Solver[T]) Checkpoint() error { return s.job.Checkpoint(s.ctx, &s.state
 
 // reportCost passes the cost of this rank's samples to the job's scheduler, if there is one.
 func (s *Solver[T]) reportCost() {
-	if !s.job.Scheduled() || s.Samples == 0 || s.cost() == nil {
+	if !adapter.Of(s.job).Scheduled() || s.Samples == 0 || s.cost() == nil {
 		return
 	}
 	if loss, ok := scalarOf(s.cost().Value()); ok {
@@ -250,8 +251,8 @@ func (s *Solver[T]) reportCost() {
 func (s *Solver[T]) findCost() *gg.Node {
 	costs := costsOf(s.state.weights)
 	if len(costs) != 1 {
-		s.job.Logger().Warn("the scheduler gets no loss, because the graph does not have exactly one cost; call Job.ReportLoss",
-			"costs", len(costs))
+		adapter.Of(s.job).Logger().Warn("the scheduler gets no loss, because the graph does not have exactly one cost; "+
+			"call Job.ReportLoss", "costs", len(costs))
 		return nil
 	}
 	return costs[0]
