@@ -94,3 +94,45 @@ func TestStoreMayEnd(t *testing.T) {
 		}
 	}
 }
+
+// A spare may be behind the same broken links as an evicted rank. If the embedded store ends with that rank, the
+// group could not evict the spare as well.
+func TestNoSpareIfLinkTestEvictsStoreHost(t *testing.T) {
+	const size = 3
+	tests := []struct {
+		name        string
+		evicted     int
+		suspectLink []int
+		minSize     int
+		wantSpare   bool
+	}{
+		{name: "the store's rank is evicted", suspectLink: []int{0, 1}},
+		{name: "another rank is evicted", evicted: 1, suspectLink: []int{0, 1}, wantSpare: true},
+		{name: "no link is suspect", wantSpare: true},
+		{name: "the spare is needed", suspectLink: []int{0, 1}, minSize: size, wantSpare: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := Record{ID: 1, Size: size, SuspectLink: test.suspectLink}
+			r.MinSize = test.minSize
+			spare := Member{ID: "spare", Slot: size, LaunchRank: size, WorldSize: size, Standby: true}
+			present := map[string]*entry[presence]{spare.ID: {value: presence{self: spare, ready: true}}}
+			for rank, id := range []string{"a", "b", "c"} {
+				r.Members = append(r.Members, Member{ID: id, Slot: rank, LaunchRank: rank, HostsStore: rank == 0})
+				present[id] = &entry[presence]{value: presence{record: r.ID, voted: true, vote: Vote{Exclude: []int{test.evicted}}}}
+			}
+
+			v := view{record: entry[Record]{value: r}, present: present}
+			tally := v.tally()
+			tx := tally.commit()
+			require.NotNil(t, tx)
+
+			var next Record
+			i := slices.IndexFunc(tx.ops, func(op rendezvous.Op) bool { return op.Key == recordKey })
+			require.NoError(t, decode(tx.ops[i].Value, &next))
+			if got := next.Rank(spare.ID) >= 0; got != test.wantSpare {
+				t.Errorf("the spare is admitted: %v, want %v", got, test.wantSpare)
+			}
+		})
+	}
+}

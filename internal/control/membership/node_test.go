@@ -475,3 +475,33 @@ func TestOpenSessionWithDoneContext(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.ErrorIs(t, err, rendezvous.ErrUnreachable)
 }
+
+// disconnectedStore reports that its connection has ended, but still delivers updates, like a client whose
+// watchers have yet to read the last ones.
+type disconnectedStore struct{ rendezvous.Store }
+
+func (disconnectedStore) Connected() bool { return false }
+
+// A rank stops its embedded store right after announcing its departure. A peer may see the end of the connection first.
+func TestAwaitStoreWaitsForLastUpdates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := rdzv.NewMemory()
+		defer store.Close()
+		client := store.Client()
+		defer client.Close()
+
+		leaver := open(t, store, 0, 2)
+		peer := open(t, &rdzv.Handle{Store: disconnectedStore{client}, Embedded: true}, 1, 2)
+		gen := next(t, nil, leaver, peer)[1]
+
+		hasLeft := func(s *State) bool { return s.Peer(0) == Left }
+		result := make(chan State, 1)
+		go func() { result <- gen.AwaitStore(t.Context(), hasLeft) }()
+		synctest.Wait()
+		leaver.Leave(0)
+
+		if state := <-result; !hasLeft(&state) {
+			t.Error("AwaitStore has returned a state from before the departure")
+		}
+	})
+}
