@@ -51,6 +51,24 @@ func (s *simulation) queueChanges() error {
 	return nil
 }
 
+// publishOffline reports the GPUs that start offline, with one event for each node that has any.
+func (s *simulation) publishOffline() {
+	cluster := s.config.Cluster
+	for i, node := range cluster.Nodes {
+		if s.online.OnNode(i) == node.GPUs {
+			continue
+		}
+
+		var gpus []GPU
+		for g := cluster.FirstGPU(i); g < cluster.FirstGPU(i+1); g++ {
+			if !s.online.Contains(g) {
+				gpus = append(gpus, g)
+			}
+		}
+		s.publish(Event{Type: "down", GPUs: gpus, Node: node.Name})
+	}
+}
+
 // applyChange applies a node or GPU failure or recovery, a rank failure or a cancellation.
 func (s *simulation) applyChange(change *Change) {
 	if change.Node == "" {

@@ -39,7 +39,8 @@ type Submitter func(v *View) (jobs []*Job, next Time)
 type Event struct {
 	At Time
 	// Type is "submit", "start", "stop" (preemption), "end", "cancel" or "fail" for jobs, and "up"
-	// or "down" for nodes. A migration is reported as another "start".
+	// or "down" for nodes. A migration is reported as another "start". GPUs that join the
+	// cluster later are reported as "down" at time zero.
 	Type string
 	Job  *JobState
 	GPUs []GPU
@@ -119,6 +120,7 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	if err := s.queueChanges(); err != nil {
 		return nil, err
 	}
+	s.publishOffline()
 
 	err := s.run(ctx)
 	s.result.finish(s)

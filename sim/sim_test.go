@@ -101,6 +101,30 @@ func TestFailures(t *testing.T) {
 	assert.Equal(t, 4*time.Hour, jobs[2].End, "the job should restart immediately after a rank failure")
 }
 
+// TestEventsOfLateGPUs checks that an observer can tell from the events alone which GPUs are online.
+func TestEventsOfLateGPUs(t *testing.T) {
+	c, err := sim.Uniform(2, 2, sim.FlatNetwork(10))
+	require.NoError(t, err)
+
+	var events []sim.Event
+	run(t, sim.Config{
+		Cluster:    c,
+		Scheduler:  staticScheduler{1: {0}},
+		Submitters: []sim.Submitter{submit(&sim.Job{ID: 1, GPUs: 1, Duration: time.Hour})},
+		Changes:    []sim.Change{{At: time.Minute, Node: "n1", GPU: 1, Up: true}},
+		Observe: func(e sim.Event) {
+			if e.Job == nil {
+				events = append(events, e)
+			}
+		},
+	})
+
+	assert.Equal(t, []sim.Event{
+		{Type: "down", Node: "n1", GPUs: []sim.GPU{3}},
+		{At: time.Minute, Type: "up", Node: "n1", GPUs: []sim.GPU{3}},
+	}, events)
+}
+
 // TestSummary checks that total GPU time may exceed the range of Time, and that changes after the
 // last job completes do not extend the makespan.
 func TestSummary(t *testing.T) {
