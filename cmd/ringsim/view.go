@@ -9,7 +9,6 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/viewer"
 	"github.com/ringo-ccl/ringo/observe/view"
-	"github.com/ringo-ccl/ringo/sim"
 )
 
 // viewOptions holds the flags of "ringsim view".
@@ -95,94 +94,26 @@ func (o *viewOptions) explain(ctx context.Context, i int, job string) (string, e
 	return log.String(), err
 }
 
-// ongoing is the end time of a job or an allocation that has not ended.
-const ongoing = -1
-
-// recordSchedule runs s and returns the history of its jobs.
+// recordSchedule runs s and returns the history of its jobs and GPUs.
 func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
-	schedule := view.Schedule{Policy: s.report.Policy, Jobs: []*view.Job{}}
+	r := newScheduleRecorder()
+	s.observe(r.observe)
+	result, err := s.run(ctx)
+	if err != nil {
+		return view.Schedule{}, err
+	}
+
+	schedule := r.finish(result)
+	schedule.Policy = s.report.Policy
 	if s.report.Hints != "none" {
 		schedule.Policy += ", hints " + s.report.Hints
 	}
 
-	byID := map[int]*view.Job{}
-	unfinished := map[int]*sim.JobState{}
-	s.observe(func(e sim.Event) {
-		if e.Job == nil {
-			return
-		}
-		job := byID[e.Job.ID]
-		if job == nil {
-			job = newViewJob(e.Job)
-			byID[e.Job.ID] = job
-			unfinished[e.Job.ID] = e.Job
-			schedule.Jobs = append(schedule.Jobs, job)
-		}
-		recordEvent(job, e)
-		if job.End != ongoing {
-			delete(unfinished, e.Job.ID)
-		}
-	})
-	result, err := s.run(ctx)
-	if err != nil {
-		return schedule, err
-	}
-
-	// Jobs that --until cut off end with the simulation.
-	for id, state := range unfinished {
-		recordEvent(byID[id], sim.Event{At: result.End, Type: "end", Job: state})
-	}
-	for _, j := range result.Jobs {
-		byID[j.ID].Slowdown = j.Slowdown
-	}
-
 	err = s.measure(result)
 	noteCaveats(s.series())
-	schedule.End = result.End.Seconds()
 	schedule.MeanJCT = s.report.AvgJCT
 	schedule.MeanWait = s.report.AvgWait
 	schedule.MeanTotalWait = s.report.AvgTotalWait
 	schedule.Utilization = s.report.Utilization
 	return schedule, err
-}
-
-// newViewJob returns the history of a job that has not yet started.
-func newViewJob(j *sim.JobState) *view.Job {
-	return &view.Job{
-		Name:   j.Label(),
-		Model:  j.Model,
-		GPUs:   j.GPUs,
-		Bytes:  j.Bytes,
-		Submit: j.Submit.Seconds(),
-		End:    ongoing,
-	}
-}
-
-// recordEvent adds e to the history of j.
-func recordEvent(j *view.Job, e sim.Event) {
-	now := e.At.Seconds()
-
-	// Any event ends the current allocation, even a "start", which is then a migration.
-	if len(j.Allocations) > 0 {
-		last := &j.Allocations[len(j.Allocations)-1]
-		if last.End == ongoing {
-			last.End = now
-		}
-	}
-
-	switch e.Type {
-	case "start":
-		a := view.Allocation{Start: now, End: ongoing, GPUs: make([]int, len(e.GPUs))}
-		for i, g := range e.GPUs {
-			a.GPUs[i] = int(g)
-		}
-		j.Allocations = append(j.Allocations, a)
-	case "end", "cancel":
-		j.End = now
-		j.TotalWait = e.Job.WaitTime().Seconds()
-		j.Wait = j.TotalWait
-		if started := e.Job.Started >= 0; started {
-			j.Wait = (e.Job.Started - e.Job.Submit).Seconds()
-		}
-	}
 }

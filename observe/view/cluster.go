@@ -29,6 +29,15 @@ type Schedule struct {
 	MeanTotalWait float64 `json:"meanTotalWait"`
 	Utilization   float64 `json:"utilization"` // from 0 to 1
 	Jobs          []*Job  `json:"jobs"`
+	// Outages lists when GPUs are down. The outages of one GPU do not overlap.
+	Outages []Outage `json:"outages,omitempty"`
+}
+
+// An Outage is an interval during which GPUs are down, because they have failed or have not yet joined the cluster.
+type Outage struct {
+	Start float64 `json:"start"`
+	End   float64 `json:"end"`
+	GPUs  []int   `json:"gpus"`
 }
 
 // A Job is the history of one job. From Submit to End, it is queued whenever it has no allocation.

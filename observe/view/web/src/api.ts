@@ -98,7 +98,9 @@ export type Schedule = {
   meanTotalWait: number;
   utilization: number;
   jobs: Job[];
+  outages?: Outage[];
 };
+export type Outage = Interval & { gpus: number[] };
 export interface Job {
   name: string;
   model: string;

@@ -18,10 +18,16 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
   useKeys({ "[": () => move(-1), "]": () => move(1), Escape: () => setName("") });
 
   const side = (chart: Gantt, index: number) => {
-    const { policy, meanJCT, meanWait, meanTotalWait, utilization, jobs } = chart.schedule;
+    const { policy, meanJCT, meanWait, meanTotalWait, utilization, jobs, outages } = chart.schedule;
     const selected = jobs.find((job) => job.name === name);
     const describe = (p: Point) => {
       const time = zoom.time(p);
+      const outage = chart.outageAt(time, p.y);
+      if (outage) {
+        const node = chart.nodeOf[chart.gpuAt(p.y)];
+        return `This GPU of ${node} is down from ${seconds(outage.start)} to ${seconds(outage.end)}`;
+      }
+
       const job = chart.jobAt(time, p.y);
       const queued = chart.load.findLast((l) => l.start <= time)?.queued ?? 0;
       return job ? titleOf(job) : `${count(queued, "job")} queued`;
@@ -38,6 +44,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
           onClick={(p) => setName(chart.jobAt(zoom.time(p), p.y)?.name ?? "")}
           {...zoom.gestures}
         />
+        {outages && <small>Hatched GPUs are down. They do not count as idle.</small>}
         {selected ? (
           <JobDetails chart={chart} job={selected} />
         ) : (
@@ -82,7 +89,7 @@ const total = (intervals: { start: number; end: number }[]) =>
   intervals.reduce((sum, i) => sum + i.end - i.start, 0);
 
 function JobDetails({ chart, job }: { chart: Gantt; job: Job }) {
-  const forGPUs = chart.waitsOf(job).filter((l) => chart.nodeOf.length - l.allocated < job.gpus);
+  const forGPUs = chart.waitsOf(job).filter((l) => l.idle < job.gpus);
   const allocations = job.allocations ?? [];
   const nodes = allocations.reduce(
     (most, a) => Math.max(most, new Set(a.gpus.map((g) => chart.nodeOf[g])).size),

@@ -500,6 +500,32 @@ test("says which jobs the means of a simulation leave out", async () => {
   await see("0 s before the first start");
 });
 
+test("shows the GPUs that are down, and does not count them as idle", async () => {
+  const guide = readFileSync(`${out}/../../docs/guides/simulator.md`, "utf8");
+  const [, cluster] = guide.match(/<!-- file: cluster.yaml -->\n```yaml\n(.*?)```/s);
+  writeFileSync(`${out}/down.csv`, "job_id,submit_s,duration_s,gpus\n1,0,7200,16\n2,60,600,4\n3,120,600,4\n");
+
+  for (const [name, text, wait, outage] of [
+    ["down", cluster, "30 min", "30 min to 1 h"],
+    ["joining", cluster.replace(/.*the node fails\n/, ""), "1 h", "0 s to 1 h"],
+  ]) {
+    writeFileSync(`${out}/down.yaml`, text);
+    await openExport("ringsim", "--cluster down.yaml --trace down.csv --policy fifo");
+    await page.getByLabel("Job").fill("1");
+    await see("Job 1, 16 GPUs");
+    assert.equal(
+      await page.locator("dd").nth(1).textContent(),
+      `${wait}, also after preemptions; ${wait} of it with too few idle GPUs`,
+    );
+
+    assert.ok((await captions(canvas)).includes("down"));
+    const { x, y } = await canvas.evaluate((c) => c.inks.find((ink) => ink.text === "down"));
+    await canvas.hover({ position: { x, y } });
+    await see(`This GPU of a1 is down from ${outage}`);
+    await screenshots(name);
+  }
+});
+
 test("explains a job under two policies", async (t) => {
   const ringsim = await serve("ringsim", "--cluster", "8x4", "--generate", "multi,jobs=120");
   t.after(ringsim.stop);
