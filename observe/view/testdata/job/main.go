@@ -18,9 +18,14 @@ import (
 const warmSteps = 5
 
 func main() {
-	scenarios := map[string]func(context.Context) error{"straggler": trainWithStraggler, "hang": hang, "late": arriveLate}
+	scenarios := map[string]func(context.Context) error{
+		"straggler": trainWithStraggler,
+		"hang":      hang,
+		"late":      func(ctx context.Context) error { return arriveLate(ctx, 200, 1<<18, 20*time.Millisecond) },
+		"long":      func(ctx context.Context) error { return arriveLate(ctx, 600, 1<<10, 5*time.Millisecond) },
+	}
 	if len(os.Args) != 2 || scenarios[os.Args[1]] == nil {
-		log.Fatal("usage: job straggler|hang|late")
+		log.Fatal("usage: job straggler|hang|late|long")
 	}
 	if err := scenarios[os.Args[1]](context.Background()); err != nil {
 		log.Fatal(err)
@@ -72,17 +77,17 @@ func trainWithStraggler(ctx context.Context) error {
 	}
 }
 
-// arriveLate runs 200 AllReduces of 1 MiB and exits, without a viewer. Rank 2 sleeps before each.
-func arriveLate(ctx context.Context) error {
+// arriveLate runs AllReduces of n elements and exits, without a viewer. Rank 2 sleeps before each.
+func arriveLate(ctx context.Context, calls, n int, sleep time.Duration) error {
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
 	}
 
-	x := make([]float32, 1<<18)
-	for range 200 {
+	x := make([]float32, n)
+	for range calls {
 		if g.Rank() == 2 {
-			time.Sleep(20 * time.Millisecond)
+			time.Sleep(sleep)
 		}
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err

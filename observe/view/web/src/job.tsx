@@ -1,8 +1,8 @@
 import type { Finding, JobTimeline, Source } from "./api";
 import { Canvas, labelWidth, type Point } from "./canvas";
 import { Card, Notes, Pending, Swatch } from "./controls";
-import { nanoseconds } from "./format";
-import { useResource } from "./hooks";
+import { count, nanoseconds } from "./format";
+import { useResource, useWidth } from "./hooks";
 import { processName } from "./identity";
 import { activities, nameOf, Processes, type Marks } from "./processes";
 import { collectiveOf, type Session } from "./session";
@@ -48,6 +48,8 @@ function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
   const chart = new Processes(job, source.shares ?? {});
   const zoom = useZoom(job.duration, labelWidth(job.rows.map(processName)));
   useZoomKeys(zoom);
+  const [frame, width] = useWidth();
+  const arrows = chart.selectArrows(zoom, width);
 
   const marks: Marks = {
     blamed: new Set(source.findings?.flatMap((f) => f.ranks ?? [])),
@@ -78,18 +80,22 @@ function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
         {legend.map((activity) => (
           <Swatch color={activityColors[activity]} label={activity} />
         ))}
-        <small>⇢ from the awaited process{job.arrows.some((a) => a.message) && ", → message"}</small>
+        {job.arrows.some((a) => !a.message) && <small>⇢ from the awaited process</small>}
+        {job.arrows.some((a) => a.message) && <small>→ message</small>}
         <ZoomButtons zoom={zoom} />
       </div>
-      <Canvas
-        label="Activity by process over time"
-        height={chart.height}
-        draw={(s) => chart.draw(s, zoom, marks)}
-        tooltip={(p) => chart.describe(p, zoom, (id) => traceWithID(source, id).group.name)}
-        onClick={selectAt}
-        {...zoom.gestures}
-      />
+      <div ref={frame}>
+        <Canvas
+          label="Activity by process over time"
+          height={chart.height}
+          draw={(s) => chart.draw(s, zoom, marks, arrows.shown)}
+          tooltip={(p) => chart.describe(p, zoom, (id) => traceWithID(source, id).group.name)}
+          onClick={selectAt}
+          {...zoom.gestures}
+        />
+      </div>
       <small>
+        {arrows.omitted > 0 && <b>Zoom in to see {count(arrows.omitted, "more arrow")}. </b>}
         {source.shares && (
           <>
             The share beside a row covers the whole time since Join, as in <code>ringo status</code>.

@@ -18,8 +18,10 @@ export const activities = [
 
 /** More arrows than this would hide the rows. */
 const maxArrows = 400;
-/** A wait that is narrower than this, in pixels, gets no arrow. */
+/** A wait that is narrower than this, in pixels, gets no arrow of its own. */
 const minWaitWidth = 4;
+/** The narrow waits of a row share one arrow per section of this width, in pixels. */
+const sectionWidth = 48;
 /** How far the pointer may be from an operation, in pixels. */
 const tolerance = 4;
 
@@ -32,6 +34,22 @@ export interface Marks {
   blamed: Set<number>;
   isSelected: (o: JobOperation) => boolean;
   cursor?: number;
+}
+
+const waitOf = (a: Arrow): number => a.waited ?? 0;
+
+/**
+ * Returns the longest of the waits in each section of each row. It omits a section in which they add up to less
+ * than minWait. Sections count from time 0, so that panning does not change the result.
+ */
+function longestBySection(waits: Arrow[], section: number, minWait: number): Arrow[] {
+  const sections = new Map<string, { longest: Arrow; total: number }>();
+  for (const a of waits) {
+    const key = `${a.to}/${Math.floor(a.end / section)}`;
+    const { longest, total } = sections.get(key) ?? { longest: a, total: 0 };
+    sections.set(key, { longest: waitOf(a) > waitOf(longest) ? a : longest, total: total + waitOf(a) });
+  }
+  return [...sections.values()].filter(({ total }) => total >= minWait).map(({ longest }) => longest);
 }
 
 export class Processes {
@@ -56,7 +74,7 @@ export class Processes {
     return { top, height, middle: top + height / 2 };
   }
 
-  draw(s: Surface, zoom: Zoom, marks: Marks) {
+  draw(s: Surface, zoom: Zoom, marks: Marks, arrows: Arrow[]): void {
     this.drawNames(s, zoom, marks.blamed);
     drawTimeAxis(s, zoom, nanosecondUnits);
 
@@ -65,7 +83,7 @@ export class Processes {
       this.drawOperations(s, zoom, row, i, marks);
       this.drawCaptions(s, zoom, row, i);
     });
-    for (const arrow of this.visibleArrows(zoom, s.width)) this.drawArrow(s, zoom, arrow);
+    for (const arrow of arrows) this.drawArrow(s, zoom, arrow);
     if (marks.cursor !== undefined) drawCursor(s, zoom, marks.cursor);
   }
 
@@ -182,20 +200,22 @@ export class Processes {
     }
   }
 
-  private arrowsInRange(zoom: Zoom, width: number) {
+  /**
+   * Returns the arrows to draw, and the number of others in the visible range. If there are too many, those that
+   * end the longest waits remain.
+   */
+  selectArrows(zoom: Zoom, width: number): { shown: Arrow[]; omitted: number } {
+    const all = this.job.arrows.filter((a) => a.end >= zoom.start && a.start <= zoom.start + zoom.length);
     const minWait = zoom.timeOf(minWaitWidth, width);
-    const inRange = (a: Arrow) => a.end >= zoom.start && a.start <= zoom.start + zoom.length;
-    return this.job.arrows.filter((a) => inRange(a) && (a.message || (a.waited ?? 0) >= minWait));
-  }
+    const narrow = all.filter((a) => waitOf(a) < minWait);
+    const waits = [
+      ...all.filter((a) => waitOf(a) >= minWait),
+      ...longestBySection(narrow, zoom.timeOf(sectionWidth, width), minWait),
+    ];
 
-  /** Returns the arrows to draw. If there are too many, those that end the longest waits remain. */
-  private visibleArrows(zoom: Zoom, width: number) {
-    const all = this.arrowsInRange(zoom, width);
-    if (all.length <= maxArrows) return all;
-
-    const minWait = zoom.timeOf(minWaitWidth, width);
-    const waits = all.filter((a) => (a.waited ?? 0) >= minWait);
-    return waits.toSorted((a, b) => b.waited! - a.waited!).slice(0, maxArrows);
+    let shown = [...new Set([...waits, ...all.filter((a) => a.message)])];
+    if (shown.length > maxArrows) shown = waits.toSorted((a, b) => waitOf(b) - waitOf(a)).slice(0, maxArrows);
+    return { shown, omitted: all.length - shown.length };
   }
 
   private drawArrow({ ctx, theme, width }: Surface, zoom: Zoom, a: Arrow) {

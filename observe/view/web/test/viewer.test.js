@@ -48,6 +48,12 @@ async function openExport(command, args) {
   await page.waitForURL(/#/);
 }
 
+const exportedResource = (path) =>
+  page.evaluate(
+    (key) => JSON.parse(atob(JSON.parse(document.getElementById("resources").textContent)[key])),
+    path,
+  );
+
 /** Returns the texts of the cells in each row of the results. */
 const resultRows = () =>
   page
@@ -114,13 +120,19 @@ async function picture({ mayBeBlank = false } = {}) {
   return createHash("sha256").update(image).digest("hex");
 }
 
-// Keeps the texts of the latest drawing on each canvas, which begins by setting the scale.
+// Keeps the texts of the latest drawing on each canvas, which begins by setting the scale. It also counts
+// the dashed arrows.
 await page.addInitScript(() => {
-  const { fillText, scale } = CanvasRenderingContext2D.prototype;
+  const { fillText, scale, stroke } = CanvasRenderingContext2D.prototype;
   CanvasRenderingContext2D.prototype.scale = function (...args) {
     this.canvas.captions = [];
     this.canvas.inks = [];
+    this.canvas.arrows = 0;
     scale.apply(this, args);
+  };
+  CanvasRenderingContext2D.prototype.stroke = function (...args) {
+    if (this.getLineDash().length > 0) this.canvas.arrows++;
+    stroke.apply(this, args);
   };
   CanvasRenderingContext2D.prototype.fillText = function (text, ...args) {
     this.canvas.captions?.push(text);
@@ -405,9 +417,7 @@ test("agrees with ringo status about a trace", async () => {
     labels,
   );
 
-  const { rows } = await page.evaluate(() =>
-    JSON.parse(atob(JSON.parse(document.getElementById("resources").textContent)["job/1"])),
-  );
+  const { rows } = await exportedResource("job/1");
   const transferring = 2; // the index in activities
   processes.forEach(({ time }, rank) => {
     const periods = rows[rank].periods.filter((p) => p.activity === transferring);
@@ -431,6 +441,23 @@ test("an export says which collectives it omits", async () => {
   }
   assert.equal(await stages.count(), 0);
   await screenshots("omitted");
+});
+
+test("a long trace has arrows, and says how many it omits", async (t) => {
+  rmSync(`${out}/long`, { recursive: true, force: true });
+  outputOf("ringo", `run -np 4 -- ${out}/job long`, { RINGO_TRACE_DIR: `${out}/long` });
+  await page.setViewportSize({ width: 1280, height: 700 });
+  t.after(() => page.setViewportSize({ width: 1000, height: 700 }));
+  await openExport("ringo", "long");
+  await see("from the awaited process");
+  await settle();
+
+  // Each of the three waiting rows has an arrow about every 50 pixels.
+  const drawn = await canvas.evaluate((c) => c.arrows);
+  assert.ok(drawn >= 50, `the chart has ${drawn} arrows`);
+  const { arrows } = await exportedResource("job/1");
+  await see(`Zoom in to see ${(arrows.length - drawn).toLocaleString("en-US")} more arrows.`);
+  await page.screenshot({ path: `${out}/arrows-1280.png` });
 });
 
 /** Returns the lowest contrast between the label of a job and its block, as WCAG defines it. */
