@@ -57,11 +57,13 @@ function sizeAxis(logarithms: number[]): { range: [number, number]; splits?: num
 interface Props {
   lines: Line[];
   metric: Metric;
-  onHover: (size: number) => void;
+  /** Receives the size under the pointer, or undefined when the pointer leaves. */
+  onHover: (size?: number) => void;
+  onClick: (size: number) => void;
 }
 
 /** Plots a metric over the base-2 logarithm of the size. */
-export function Chart({ lines, metric, onHover }: Props): VNode {
+export function Chart({ lines, metric, onHover, onClick }: Props): VNode {
   const theme = useContext(ThemeContext);
   const [ref, width] = useWidth();
   useLayoutEffect(() => {
@@ -84,6 +86,8 @@ export function Chart({ lines, metric, onHover }: Props): VNode {
       size: 24,
     };
 
+    const sizeAt = ({ cursor }: uPlot): number | undefined =>
+      typeof cursor.idx === "number" ? sizes[cursor.idx] : undefined;
     const options: uPlot.Options = {
       width,
       height: 380,
@@ -100,11 +104,18 @@ export function Chart({ lines, metric, onHover }: Props): VNode {
           points: { show: true, size: 7, fill: buffers === "out-of-place" ? theme.card : color },
         })),
       ],
-      hooks: { setCursor: [({ cursor }) => typeof cursor.idx === "number" && onHover(sizes[cursor.idx])] },
+      hooks: { setCursor: [(plot) => onHover(sizeAt(plot))] },
     };
     const values = lines.map((line) => valuesOf(line, metric, sizes));
     const plot = new uPlot(options, [logarithms, ...values], ref.current!);
-    return () => plot.destroy();
+    plot.over.addEventListener("click", () => {
+      const size = sizeAt(plot);
+      if (size !== undefined) onClick(size);
+    });
+    return () => {
+      plot.destroy();
+      onHover(undefined);
+    };
   }, [lines, metric, theme, width]);
   return <div ref={ref} />;
 }

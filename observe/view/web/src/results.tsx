@@ -56,16 +56,18 @@ function Measurements({ sources, collectives }: { sources: Source[]; collectives
   const [collective, setCollective] = useState(collectives[0]);
   const [hidden, setHidden] = useState<Record<string, boolean>>({});
   const [chosenSize, setSize] = useState(-1);
+  const [hoveredSize, setHoveredSize] = useState<number | undefined>(undefined);
 
   const lines = useMemo(() => linesOf(sources, collective), [sources, collective]);
   const visible = useMemo(() => lines.filter((line) => !hidden[line.label]), [lines, hidden]);
   const sizes = sizesOf(lines);
   const size = sizes.includes(chosenSize) ? chosenSize : sizesOf(lines.slice(0, 1)).at(-1)!;
+  const tableSize = hoveredSize ?? size;
 
   const chart = (metric: Metric): VNode | false =>
     lines.some((line) => line.points.some((m) => m.size > 0 && metric.value(m) !== null)) && (
       <Card title={metric.name}>
-        <Chart lines={visible} metric={metric} onHover={setSize} />
+        <Chart lines={visible} metric={metric} onHover={setHoveredSize} onClick={setSize} />
       </Card>
     );
   return (
@@ -79,10 +81,10 @@ function Measurements({ sources, collectives }: { sources: Source[]; collectives
         </small>
       </div>
       <div class="columns narrow">{[busBandwidth, algorithmBandwidth, time].map(chart)}</div>
-      <Card title={`At ${exactBytes(size)}`} note="Click a name to hide its lines.">
+      <Card title={`At ${exactBytes(tableSize)}`} note="Click a name to hide its lines.">
         <Table
           lines={lines}
-          size={size}
+          size={tableSize}
           hidden={hidden}
           onToggle={(label) => setHidden({ ...hidden, [label]: !hidden[label] })}
         />

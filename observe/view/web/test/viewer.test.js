@@ -30,6 +30,7 @@ const arbench = (args, env) =>
 
 const field = (name) => page.getByRole("combobox", { name, exact: true });
 const optionsOf = (name) => field(name).locator("option").allTextContents();
+const valueOf = (name) => field(name).locator(":checked").textContent();
 const readJSON = (name) => JSON.parse(readFileSync(`${out}/${name}`, "utf8"));
 
 /** Runs a command whose exit status does not matter, and returns its output. */
@@ -177,7 +178,7 @@ test("offers only the algorithms that the transport can run", async () => {
   await choose(page, "Transport", "shm");
   await choose(page, "Algorithm", "direct");
   await choose(page, "Transport", "tcp");
-  assert.equal(await field("Algorithm").locator(":checked").textContent(), "auto");
+  assert.equal(await valueOf("Algorithm"), "auto");
   await page.goto("about:blank");
 });
 
@@ -380,6 +381,26 @@ test("shows every cycle, and tells close sizes apart", async () => {
   const file = readJSON("cycles.json");
   await assertResults([...file.earlier_cycles.flat(), ...file.results].filter((r) => r.size === 1026 << 10));
   await screenshots("cycles");
+});
+
+test("pointing at a chart previews a size, and only a click selects it", async () => {
+  arbench("-np 2 --sizes 1K,2K,4K -n 1 -w 0 --repeats 0 -J sizes.json");
+  await openExport("arbench", "sizes.json");
+  await choose(page, "Size", "2 KiB");
+  const chart = page.locator(".u-over").first();
+  const left = { position: { x: 5, y: 100 } };
+
+  await chart.hover(left);
+  await see("At 1 KiB");
+  await page.locator(".list").hover();
+  await see("At 2 KiB");
+  assert.equal(await valueOf("Size"), "2 KiB");
+
+  await chart.click(left);
+  await page.locator(".list").hover();
+  await settle();
+  await see("At 1 KiB");
+  assert.equal(await valueOf("Size"), "1 KiB");
 });
 
 test("shows a barrier alone, and the error of a run without results", async () => {
