@@ -54,7 +54,7 @@ function useTheme() {
   return [themes[name], toggle] as const;
 }
 
-function Views({ tab, session }: { tab: string; session: Session }) {
+function Views({ tab, session, onRun }: { tab: string; session: Session; onRun: () => void }) {
   const { algorithms, sources, runner, cluster, closed } = session.state!;
   const limit = `The viewer keeps the latest ${sources.length} files, runs and snapshots.`;
   return (
@@ -63,7 +63,7 @@ function Views({ tab, session }: { tab: string; session: Session }) {
       {/* A run continues while another tab is shown. */}
       {runner && (
         <div class="stack" hidden={tab !== "run"}>
-          <RunView runner={runner} algorithms={algorithms} onDone={session.refresh} />
+          <RunView runner={runner} algorithms={algorithms} onStart={onRun} onDone={session.refresh} />
         </div>
       )}
       {tab === "timeline" && <TimelineView session={session} />}
@@ -92,34 +92,39 @@ function App() {
   const [theme, toggleTheme] = useTheme();
   const session = useSession();
   const { tabs, tab } = useTab(session.state);
-  const [status, setStatus] = useState<{ busy?: boolean; error?: string }>({});
-  const fail = (e: Error) => setStatus({ error: e.message });
+  const [busy, setBusy] = useState(false);
   const [reached, setReached] = useState(true);
   connection.listener = setReached;
 
-  /** Waits for a request that adds data, and shows that data. */
-  async function show(request: Promise<unknown>) {
-    setStatus({ busy: true });
+  // The errors of the latest action stay until the next action or change of tab. An action that fails only in part
+  // opens a tab itself, and names it here so that this change does not count.
+  const [errors, setErrors] = useState<{ texts: string[]; tab?: string }>({ texts: [] });
+  const clearErrors = (): void => setErrors({ texts: [] });
+  const fail = (e: Error): void => setErrors({ texts: [e.message] });
+  useLayoutEffect(() => {
+    if (errors.tab !== tab) clearErrors();
+  }, [tab]);
+
+  /** Waits for a request that adds data, and shows that data. The request returns the errors of what it left out. */
+  async function show(request: Promise<string[]>): Promise<void> {
+    clearErrors();
+    setBusy(true);
     try {
-      await request;
-      location.hash = defaultTab(await session.refresh());
-      setStatus({});
+      const texts = await request;
+      const next = defaultTab(await session.refresh());
+      location.hash = next;
+      setErrors({ texts, tab: next });
     } catch (e) {
       fail(e as Error);
     }
+    setBusy(false);
   }
-
-  // A file that cannot be opened must not hide the others that were chosen with it.
-  const [refusals, setRefusals] = useState<string[]>([]);
-  function open(files: File[]) {
-    setRefusals([]);
-    show(openFiles(files).then(setRefusals));
-  }
+  const snapshot = (): Promise<void> => show(post("snapshot").then(() => []));
 
   useLayoutEffect(() => {
     session.refresh().then((state) => {
       if (!tabsOf(state).includes(location.hash.slice(1))) location.replace(`#${defaultTab(state)}`);
-      if (state.live) show(post("snapshot"));
+      if (state.live) snapshot();
     }, fail);
   }, []);
 
@@ -136,11 +141,11 @@ function App() {
         </nav>
         <span class="row end">
           {session.state?.live && (
-            <button class="primary" onClick={() => show(post("snapshot"))}>
+            <button class="primary" onClick={snapshot}>
               Snapshot
             </button>
           )}
-          {!exported && <OpenButton onOpen={open} />}
+          {!exported && <OpenButton onOpen={(files) => show(openFiles(files))} />}
           {!exported && (
             <a class="button" href={url("export")} download>
               Export
@@ -153,12 +158,14 @@ function App() {
       </header>
       <main class="stack">
         {!reached && <p role="alert">{unreachable}</p>}
-        <Alert text={status.error} />
-        {refusals.map((text) => (
-          <Alert text={text} />
+        {errors.texts.map((text) => (
+          <Alert
+            text={text}
+            onClose={() => setErrors({ ...errors, texts: errors.texts.filter((t) => t !== text) })}
+          />
         ))}
-        {status.busy && <Pending />}
-        {tab && <Views tab={tab} session={session} />}
+        {busy && <Pending />}
+        {tab && <Views tab={tab} session={session} onRun={clearErrors} />}
       </main>
     </ThemeContext.Provider>
   );

@@ -78,9 +78,16 @@ export function Card(props: { title: string; note?: string; children: ComponentC
   );
 }
 
-/** Shows an error, except the one that App shows for the whole page. */
-export const Alert = ({ text }: { text?: string }) =>
-  text && text !== unreachable ? <p role="alert">{text}</p> : null;
+/** Shows an error, except the one that App shows for the whole page. With onClose, it has a button for that. */
+export function Alert({ text, onClose }: { text?: string; onClose?: () => void }): VNode | null {
+  if (!text || text === unreachable) return null;
+  return (
+    <p role="alert">
+      {onClose && <button onClick={onClose}>Close</button>}
+      {text}
+    </p>
+  );
+}
 
 /** Shows what a reader must know about the data, such as what the page leaves out. */
 export const Notes = ({ texts = [] }: { texts?: string[] }): VNode => (

@@ -1,3 +1,4 @@
+import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { run, type Algorithms, type Progress, type Runner, type RunRequest } from "./api";
 import { Alert, Card, PlanFields, Select } from "./controls";
@@ -18,7 +19,14 @@ type Status = { running?: AbortController; verified?: boolean; canceled?: boolea
 const canRun = (runner: Runner, algorithm: string, transport: string): boolean =>
   runner.algorithms.includes(algorithm) && !runner.unavailable?.[transport]?.includes(algorithm);
 
-export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDone: () => Promise<unknown> }) {
+interface Props {
+  runner: Runner;
+  algorithms: Algorithms[];
+  onStart: () => void;
+  onDone: () => Promise<unknown>;
+}
+
+export function RunView(props: Props): VNode {
   const [request, setRequest] = useState(defaults);
   const [status, setStatus] = useState<Status>({});
   const [output, setOutput] = useState<Progress[]>([]);
@@ -27,10 +35,12 @@ export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDon
     const next = { ...request, ...fields };
     if (!canRun(props.runner, next.algorithm, next.transport)) next.algorithm = "auto";
     setRequest(next);
+    if (status.error) setStatus({});
   }
 
   async function start() {
     const running = new AbortController();
+    props.onStart();
     setStatus({ running });
     setOutput([]);
     try {
@@ -73,7 +83,7 @@ export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDon
         </button>
         {status.running && <button onClick={() => status.running!.abort()}>Cancel</button>}
       </div>
-      <Alert text={status.error} />
+      <Alert text={status.error} onClose={() => setStatus({})} />
       <Card title="Output" note="Tracing is on, which adds to the times.">
         <div role="status">
           {status.running && <progress aria-label="Progress" value={output.at(-1)?.done ?? 0} />}

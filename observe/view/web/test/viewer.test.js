@@ -334,6 +334,28 @@ test("reports a malformed file, and opens those that were chosen with it", async
   assert.match(problems.pop(), /status of 400/);
 });
 
+test("an error can be closed, and goes with the next action", async () => {
+  await page.goto("about:blank");
+  await page.goto(`${server.url}#run`);
+  await choose(page, "Size", "1 KiB");
+  arbench("-np 2 -b 1K -e 1K -n 1 -w 0 --repeats 0 -J good.json");
+  writeFileSync(`${out}/empty.json`, "");
+
+  for (const [files, action] of [
+    [["empty.json"], () => click("Close")],
+    [["empty.json"], () => click("Run").then(() => see("Verified"))],
+    [["empty.json"], () => openTab("step")],
+    [["empty.json", "good.json"], () => openTab("step")],
+  ]) {
+    await upload(files.map((name) => `${out}/${name}`));
+    await settle();
+    await see("empty.json is empty");
+    await action();
+    await page.getByRole("alert").waitFor({ state: "detached" });
+    assert.match(problems.pop(), /status of 400/);
+  }
+});
+
 test("an exported file needs no server", async () => {
   assert.deepEqual(await server.stop(), [0, null]);
   arbench("view --export run.html");
