@@ -36,8 +36,14 @@ const pageFormat = `<!doctype html>
 </html>
 `
 
+// A response is the server's answer to the request for a resource, as an exported page stores it.
+type response struct {
+	Data  []byte `json:"data,omitempty"`
+	Error string `json:"error,omitempty"`
+}
+
 // writePage writes the page with the given resources. If they are nil, the page asks the server.
-func writePage(w io.Writer, resources map[string][]byte) error {
+func writePage(w io.Writer, resources map[string]response) error {
 	data, err := json.Marshal(resources) // escapes "<"
 	if err != nil {
 		return err
@@ -153,10 +159,13 @@ func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 	}
 	plans, timelines := s.resourcePaths()
 
-	resources := map[string][]byte{}
+	resources := map[string]response{}
 	for path := range plans {
-		if data, err := v.resource(ctx, path); err == nil { // a plan may be unknown or too large
-			resources[path] = data
+		// A plan may be unknown or too large. The page then gives the same reason as with a server.
+		if data, err := v.resource(ctx, path); err != nil {
+			resources[path] = response{Error: err.Error()}
+		} else {
+			resources[path] = response{Data: data}
 		}
 	}
 	for _, path := range timelines {
@@ -167,14 +176,14 @@ func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		resources[path] = data
+		resources[path] = response{Data: data}
 	}
 
 	encodedState, err := json.Marshal(s)
 	if err != nil {
 		return err
 	}
-	resources["state"] = encodedState
+	resources["state"] = response{Data: encodedState}
 
 	return writePage(w, resources)
 }

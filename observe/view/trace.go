@@ -35,8 +35,8 @@ type collective struct {
 	Duration   observe.Time `json:"duration"`
 	Incomplete bool         `json:"incomplete,omitempty"`
 	Stuck      bool         `json:"stuck,omitempty"`
-	// Plan is nil if no record names it. PlanSeq is the first collective of the trace with the same plan,
-	// under which the page loads it.
+	// Plan is nil if no record names it. PlanSeq is the collective under which the page loads the plan: the first
+	// of the trace with the same plan, or this one if Plan is nil.
 	Plan    *observe.Plan `json:"plan,omitempty"`
 	PlanSeq uint64        `json:"planSeq"`
 
@@ -208,6 +208,7 @@ func (t *trace) setCollectives(collectives []*collective) {
 
 	first := map[observe.Plan]uint64{}
 	for _, c := range collectives {
+		c.PlanSeq = c.Seq
 		if c.Plan != nil {
 			c.PlanSeq = cmp.Or(first[*c.Plan], c.Seq)
 			first[*c.Plan] = c.PlanSeq

@@ -161,6 +161,25 @@ func TestRunLimits(t *testing.T) {
 	}
 }
 
+// TestExportKeepsErrors checks the resources that Step loads for a collective without a plan.
+func TestExportKeepsErrors(t *testing.T) {
+	records := ringTrace(2, 1, resource{})
+	for _, r := range records {
+		r.Operations[0].Plan = nil
+	}
+	var v Viewer
+	v.AddRecords("job", records)
+
+	var page strings.Builder
+	require.NoError(t, v.Export(t.Context(), &page))
+	for _, path := range []string{"replay/1/1", "steps/1/1"} {
+		_, err := v.resource(t.Context(), path)
+		require.Error(t, err)
+		want := fmt.Sprintf(`%q:{"error":%q}`, path, err)
+		assert.True(t, strings.Contains(page.String(), want), "the page lacks %s", want)
+	}
+}
+
 func FuzzOpen(f *testing.F) {
 	results, err := os.ReadFile("testdata/vs.json")
 	require.NoError(f, err)

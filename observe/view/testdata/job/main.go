@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -20,12 +21,13 @@ const warmSteps = 5
 func main() {
 	scenarios := map[string]func(context.Context) error{
 		"straggler": trainWithStraggler,
-		"hang":      hang,
+		"hang":      func(ctx context.Context) error { return loseRank(ctx, readDataset) },
+		"killed":    func(ctx context.Context) error { return loseRank(ctx, die) },
 		"late":      func(ctx context.Context) error { return arriveLate(ctx, 200, 1<<18, 20*time.Millisecond) },
 		"long":      func(ctx context.Context) error { return arriveLate(ctx, 600, 1<<10, 5*time.Millisecond) },
 	}
 	if len(os.Args) != 2 || scenarios[os.Args[1]] == nil {
-		log.Fatal("usage: job straggler|hang|late|long")
+		log.Fatal("usage: job straggler|hang|killed|late|long")
 	}
 	if err := scenarios[os.Args[1]](context.Background()); err != nil {
 		log.Fatal(err)
@@ -96,8 +98,8 @@ func arriveLate(ctx context.Context, calls, n int, sleep time.Duration) error {
 	return g.Close()
 }
 
-// hang runs AllReduce until rank 3 stops calling it.
-func hang(ctx context.Context) error {
+// loseRank runs AllReduce until rank 3 calls stop, which does not return.
+func loseRank(ctx context.Context, stop func()) error {
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
@@ -112,7 +114,7 @@ func hang(ctx context.Context) error {
 			}
 		}
 		if step == warmSteps && g.Rank() == 3 {
-			readDataset()
+			stop()
 		}
 
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
@@ -123,3 +125,5 @@ func hang(ctx context.Context) error {
 
 //go:noinline
 func readDataset() { time.Sleep(time.Hour) }
+
+func die() { log.Fatal(syscall.Kill(os.Getpid(), syscall.SIGKILL)) }

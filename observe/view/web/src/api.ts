@@ -114,8 +114,8 @@ export interface Job {
   allocations?: { start: number; end: number; gpus: number[] }[];
 }
 
-/** The resources of an exported page, in base64. It is null if the page has a server. */
-const embedded: Record<string, string> | null = JSON.parse(
+/** The resources of an exported page, with their data in base64. It is null if the page has a server. */
+const embedded: Record<string, { data?: string; error?: string }> | null = JSON.parse(
   document.getElementById("resources")!.textContent!,
 );
 export const exported = embedded !== null;
@@ -170,7 +170,9 @@ export async function load(path: string, signal?: AbortSignal): Promise<ArrayBuf
     throw new Error(
       "This exported file does not include that. To see it, run the view command without --export.",
     );
-  const text = atob(embedded[path]);
+  const { data = "", error } = embedded[path];
+  if (error) throw new Error(error);
+  const text = atob(data);
   return new Uint8Array(text.length).map((_, i) => text.charCodeAt(i)).buffer;
 }
 

@@ -34,7 +34,7 @@ export function StepView({ session }: { session: Session }) {
 /** Shows the plan that ran. Its step is the one in progress at the cursor. */
 function Replay({ session, collective }: { session: Session; collective: Collective }) {
   const { trace } = session.selection!;
-  const plan = useResource<Plan>(`replay/${trace.id}/${collective.planSeq || collective.seq}`);
+  const plan = useResource<Plan>(`replay/${trace.id}/${collective.planSeq}`);
   const times = useResource<StepTimes>(`steps/${trace.id}/${collective.seq}`);
   const others = (
     <button class="end" onClick={() => session.setExample(defaultExample)}>

@@ -51,7 +51,7 @@ async function openExport(command, args) {
 
 const exportedResource = (path) =>
   page.evaluate(
-    (key) => JSON.parse(atob(JSON.parse(document.getElementById("resources").textContent)[key])),
+    (key) => JSON.parse(atob(JSON.parse(document.getElementById("resources").textContent)[key].data)),
     path,
   );
 
@@ -501,6 +501,22 @@ test("a long trace has arrows, and says how many it omits", async (t) => {
   const { arrows } = await exportedResource("job/1");
   await see(`Zoom in to see ${(arrows.length - drawn).toLocaleString("en-US")} more arrows.`);
   await page.screenshot({ path: `${out}/arrows-1280.png` });
+});
+
+/** Runs a job in which rank 3 is killed, and returns the paths of the other ranks' dumps. */
+function recordFailure(dir) {
+  rmSync(`${out}/${dir}`, { recursive: true, force: true });
+  outputOf("ringo", `run -np 4 -- ${out}/job killed`, { RINGO_DUMP_DIR: `${out}/${dir}` });
+  return readdirSync(`${out}/${dir}`).map((name) => `${out}/${dir}/${name}`);
+}
+
+test("an export gives the reason why a plan is unknown", async () => {
+  assert.equal(recordFailure("killed").length, 3);
+  await openExport("ringo", "killed");
+  await see("4 processes");
+  await openTab("step");
+  await see("the plan is unknown: it depends on the hardware of all 4 ranks, but only 3 have a record");
+  assert.equal(await page.getByText("--export").count(), 0);
 });
 
 /** Returns the lowest contrast between the label of a job and its block, as WCAG defines it. */
