@@ -47,6 +47,30 @@ type Progress struct {
 	Done float64 `json:"done"` // completed fraction of the run
 }
 
+// sizeLimit returns the largest size of a run on the given number of ranks.
+func sizeLimit(ranks int) int { return min(maxBytes, maxTotalBytes/ranks) }
+
+// A runForm is what the page offers for a run.
+type runForm struct {
+	*Runner
+	Sizes map[int][]int `json:"sizes"` // ascending, by number of ranks
+}
+
+// form returns the choices that r.validate accepts. It returns nil if r is nil.
+func (r *Runner) form() *runForm {
+	if r == nil {
+		return nil
+	}
+
+	f := &runForm{Runner: r, Sizes: map[int][]int{}}
+	for ranks := 2; ranks <= maxRanks; ranks++ {
+		for size := minBytes; size <= sizeLimit(ranks); size *= 2 {
+			f.Sizes[ranks] = append(f.Sizes[ranks], size)
+		}
+	}
+	return f
+}
+
 func (r *Runner) validate(req RunRequest) error {
 	c, err := schedule.ParseCollective(req.Collective)
 	if err != nil {
@@ -67,7 +91,7 @@ func (r *Runner) validate(req RunRequest) error {
 		return fmt.Errorf("cannot run %d ranks, want 2 to %d", req.Ranks, maxRanks)
 	}
 
-	limit := min(maxBytes, maxTotalBytes/req.Ranks)
+	limit := sizeLimit(req.Ranks)
 	if req.Bytes < minBytes || req.Bytes > limit {
 		return fmt.Errorf("size is %d bytes, want 1 KiB to %d MiB with %d ranks", req.Bytes, limit>>20, req.Ranks)
 	}

@@ -163,7 +163,7 @@ type state struct {
 	Algorithms []algorithms `json:"algorithms"`
 	Sources    []*source    `json:"sources"`
 	Closed     int          `json:"closed,omitempty"`
-	Runner     *Runner      `json:"runner,omitempty"`
+	Runner     *runForm     `json:"runner,omitempty"`
 	Cluster    *Cluster     `json:"cluster,omitempty"`
 	Live       bool         `json:"live"`
 }
@@ -177,7 +177,7 @@ func (v *Viewer) state() state {
 		Algorithms: listAlgorithms(),
 		Sources:    v.allSources(),
 		Closed:     closed,
-		Runner:     v.Runner,
+		Runner:     v.Runner.form(),
 		Cluster:    v.Cluster,
 		Live:       v.snapshot != nil,
 	}

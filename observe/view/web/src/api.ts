@@ -14,6 +14,7 @@ export type Runner = {
   types: string[];
   transports: string[];
   unavailable?: Record<string, string[]>;
+  sizes: Record<number, number[]>;
 };
 export interface Source {
   name: string;

@@ -4,7 +4,6 @@ import { run, type Algorithms, type Progress, type Runner, type RunRequest } fro
 import { Alert, Card, PlanFields, Select } from "./controls";
 import { exactBytes } from "./format";
 
-const sizes = Array.from({ length: 19 }, (_, i) => 1024 << i);
 const defaults: RunRequest = {
   collective: "allreduce",
   algorithm: "ring",
@@ -34,6 +33,7 @@ export function RunView(props: Props): VNode {
   function change(fields: Partial<RunRequest>): void {
     const next = { ...request, ...fields };
     if (!canRun(props.runner, next.algorithm, next.transport)) next.algorithm = "auto";
+    next.bytes = Math.min(next.bytes, props.runner.sizes[next.ranks].at(-1)!);
     setRequest(next);
     if (status.error) setStatus({});
   }
@@ -61,7 +61,7 @@ export function RunView(props: Props): VNode {
         <Select
           label="Size"
           value={request.bytes}
-          options={sizes}
+          options={props.runner.sizes[request.ranks]}
           format={exactBytes}
           onChange={(bytes) => change({ bytes })}
         />

@@ -182,15 +182,22 @@ test("offers only the algorithms that the transport can run", async () => {
   await page.goto("about:blank");
 });
 
-test("bounds, cancels and verifies runs", async () => {
+test("offers only the sizes that the ranks can run", async () => {
+  await page.goto(server.url);
+  await choose(page, "Size", "256 MiB");
+  for (const [ranks, largest] of Object.entries({ 4: "256 MiB", 8: "128 MiB", 9: "64 MiB", 64: "16 MiB" })) {
+    await choose(page, "Ranks", ranks);
+    assert.equal((await optionsOf("Size")).at(-1), largest);
+    assert.equal(await valueOf("Size"), largest);
+  }
+  await page.goto("about:blank");
+});
+
+test("cancels and verifies runs", async () => {
   await page.goto(server.url);
   await see("Press Run");
   assert.deepEqual(await tabs(), ["run", "step"]);
   await choose(page, "Size", "256 MiB");
-  await choose(page, "Ranks", "64");
-  await click("Run");
-  await see("want 1 KiB to 16 MiB with 64 ranks");
-  await choose(page, "Ranks", "4");
   await click("Run");
   await page.waitForFunction(() => {
     const started = document.querySelector("pre") !== null;
