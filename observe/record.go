@@ -312,7 +312,7 @@ func decodeRecords(data []byte) ([]*Record, error) {
 		if line.TraceEvents {
 			return nil, ErrPerfetto
 		}
-		err = cmp.Or(fileversion.Check("the file", line.Version, recordVersion), err)
+		err = cmp.Or(fileversion.Check("the file", line.Version, recordVersion), input.WithoutGoTypes(err))
 		if err == nil {
 			err = record.validate()
 		}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/report/busbw"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
@@ -280,7 +281,7 @@ func parseResults(data []byte) (*results, error) {
 		convert = file.versusFile.results
 		versionErr = fileversion.Check("the file", file.Version, fileversion.Versus)
 	}
-	if err := cmp.Or(versionErr, decodeErr); err != nil {
+	if err := cmp.Or(versionErr, input.WithoutGoTypes(decodeErr)); err != nil {
 		return nil, err
 	}
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -177,6 +178,23 @@ func TestExportKeepsErrors(t *testing.T) {
 		require.Error(t, err)
 		want := fmt.Sprintf(`%q:{"error":%q}`, path, err)
 		assert.True(t, strings.Contains(page.String(), want), "the page lacks %s", want)
+	}
+}
+
+func TestErrorsHaveNoGoTypes(t *testing.T) {
+	for _, test := range []struct{ name, text, want string }{
+		{"a.json", `[1, 2]`, "neither a trace (record 1: found an array, want an object) " +
+			"nor benchmark results (found an array, want an object)"},
+		{"a.ringo.json", `[]`, "found an array, want an object"},
+		{"a.json", `true`, "found a boolean, want an object"},
+		{"a.json", `{"group": {"rank": "0"}}`, `key "rank" has a string, want a number`},
+		{"a.json", `{"group": {"rank": 0.5}}`, `key "rank" has the number 0.5, which is out of range or not an integer`},
+		{"a.json", `{"spans": []}`, `key "spans" has an array, want a string`},
+		{"a.json", `{"results": {}}`, `key "results" has an object, want an array`},
+	} {
+		err := new(Viewer).Open(storedtest.TempFile(t, test.name, []byte(test.text)))
+		require.ErrorContains(t, err, test.want)
+		assert.NotContains(t, err.Error(), "unmarshal")
 	}
 }
 
