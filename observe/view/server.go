@@ -64,7 +64,7 @@ func (s *Server) routes() http.Handler {
 	mux.Handle("GET /api/{path...}", handler(s.get))
 	mux.Handle("GET /api/export", handler(s.export))
 	mux.Handle("POST /api/open/{name}", handler(s.open))
-	mux.Handle("POST /api/records/{name}", handler(s.openRecords))
+	mux.Handle("POST /api/records", handler(s.openRecords))
 	mux.Handle("POST /api/run", handler(s.run))
 	mux.Handle("POST /api/snapshot", handler(s.snapshot))
 	return mux
@@ -177,11 +177,15 @@ func (s *Server) openRecords(w http.ResponseWriter, r *http.Request) error {
 		all = append(all, records...)
 	}
 
+	if len(all)+len(unreadable) == 0 {
+		return errors.New("the form has no files")
+	}
+
 	report, err := diagnose.FromFiles(all, errors.Join(unreadable...))
 	if err != nil {
 		return err
 	}
-	s.viewer.add(newDiagnosedSource(r.PathValue("name"), report))
+	s.viewer.addRankFiles(report)
 	return nil
 }
 

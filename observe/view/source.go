@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
@@ -83,6 +84,17 @@ func newDiagnosedSource(name string, report *diagnose.Report) *source {
 		s.Notes = append(s.Notes, clockWarning(report))
 	}
 	return s
+}
+
+// runName names the run that report describes, by its job and the time of its last record. The ID alone would not
+// do, because it may be empty or reused. report must have a record.
+func runName(report *diagnose.Report) string {
+	last := slices.MaxFunc(report.Records, func(a, b *observe.Record) int { return cmp.Compare(lastTime(a), lastTime(b)) })
+	at := time.Unix(0, int64(lastTime(last))).Format(time.DateTime)
+	if last.Group.Job == "" {
+		return "job at " + at
+	}
+	return fmt.Sprintf("job %s at %s", last.Group.Job, at)
 }
 
 // clockWarning names the unaligned hosts of report.

@@ -2,13 +2,16 @@ package view
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -52,8 +55,8 @@ func TestFilesWithOneNameStayOpen(t *testing.T) {
 	require.NoError(t, err)
 
 	var v Viewer
-	for _, data := range [][]byte{results, encode(t, hungGrid()), encode(t, hungGrid())} {
-		require.NoError(t, v.addFile("a.json", data))
+	for range 3 {
+		require.NoError(t, v.addFile("a.json", results))
 	}
 	var names []string
 	for _, s := range v.state().Sources {
@@ -66,6 +69,23 @@ func TestFilesWithOneNameStayOpen(t *testing.T) {
 	}
 	assert.Len(t, v.state().Sources, maxSources)
 	assert.Equal(t, 3, v.state().Closed)
+}
+
+func TestNamesTellRunsApart(t *testing.T) {
+	noon := time.Date(2025, 1, 2, 12, 0, 0, 0, time.Local)
+	for _, test := range []struct{ file, job, want string }{
+		{"world-rank0.ringo.json", "run17", "job run17 at 2025-01-02 12:00:00"},
+		{"world-rank0.ringo.json", "", "job at 2025-01-02 12:00:00"},
+		{"dump.json", "run17", "dump.json, job run17 at 2025-01-02 12:00:00"},
+	} {
+		r := newRecord("world", []int{0}, 0, observe.Time(noon.UnixNano()))
+		r.Group.Job = test.job
+		path := storedtest.TempFile(t, test.file, encode(t, []*observe.Record{r}))
+
+		var v Viewer
+		require.NoError(t, v.Open(path))
+		assert.Equal(t, test.want, filepath.Base(v.state().Sources[0].Name))
+	}
 }
 
 func TestAddRecordsReplaces(t *testing.T) {

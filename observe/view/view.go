@@ -55,23 +55,29 @@ func (v *Viewer) Open(paths ...string) error {
 	if len(ofRanks) == 0 {
 		return nil
 	}
-	return v.load("*"+observe.Extension, ofRanks...)
-}
-
-// load adds the records in paths as one source.
-func (v *Viewer) load(name string, paths ...string) error {
-	report, err := diagnose.Load(paths...)
+	report, err := diagnose.Load(ofRanks...)
 	if err != nil {
 		return err
 	}
-	v.add(newDiagnosedSource(name, report))
+	v.addRankFiles(report)
 	return nil
+}
+
+// addRankFiles adds the report on files that ranks have written. It is named after its run, because the dumps of
+// all jobs have the same file names.
+func (v *Viewer) addRankFiles(report *diagnose.Report) {
+	v.add(newDiagnosedSource(runName(report), report))
 }
 
 // openOne adds a file or directory that is a source by itself.
 func (v *Viewer) openOne(path string) error {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		return v.load(path, path)
+		report, err := diagnose.Load(path)
+		if err != nil {
+			return err
+		}
+		v.add(newDiagnosedSource(path, report))
+		return nil
 	}
 
 	data, err := input.Data.ReadFile(path)
@@ -97,7 +103,8 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	data = input.TrimMark(data)
 	records, traceErr := observe.Read(bytes.NewReader(data))
 	if len(records) > 0 {
-		v.add(newDiagnosedSource(name, diagnose.FromRecords(records)))
+		report := diagnose.FromRecords(records)
+		v.add(newDiagnosedSource(name+", "+runName(report), report))
 		return nil
 	}
 	if traceErr == nil {

@@ -114,7 +114,7 @@ func TestAuthorization(t *testing.T) {
 
 	// Only the tunnel is allowed.
 	for _, route := range []string{
-		"GET /", "GET /api/state", "GET /api/export", "POST /api/run", "POST /api/open/x", "POST /api/records/x", "POST /api/snapshot",
+		"GET /", "GET /api/state", "GET /api/export", "POST /api/run", "POST /api/open/x", "POST /api/records", "POST /api/snapshot",
 	} {
 		for name, edit := range map[string]func(*http.Request){
 			"tunnel":       func(r *http.Request) { r.Host = "localhost:1" },

@@ -211,7 +211,7 @@ export async function openFiles(files: File[]): Promise<string[]> {
   if (ofRanks.length > 0) {
     const form = new FormData();
     for (const file of ofRanks) form.append("file", file);
-    uploads.push([`records/${encodeURIComponent(ofRanks[0].name)}`, form]);
+    uploads.push(["records", form]);
   }
 
   const errors: string[] = [];

@@ -526,6 +526,22 @@ test("an export gives the reason why a plan is unknown", async () => {
   assert.equal(await page.getByText("--export").count(), 0);
 });
 
+test("names the dumps of two failures after their jobs", async (t) => {
+  const viewer = await serve("arbench");
+  t.after(viewer.stop);
+  await page.goto(viewer.url);
+
+  for (const dir of ["first", "second"]) {
+    const files = recordFailure(dir);
+    const { job } = JSON.parse(readFileSync(files[0], "utf8")).group;
+    await upload(files);
+    await settle();
+    assert.match(await valueOf("Source"), new RegExp(`^job ${job} at \\d{4}-`));
+  }
+  assert.equal((await optionsOf("Source")).length, 2);
+  await screenshots("failures");
+});
+
 /** Returns the lowest contrast between the label of a job and its block, as WCAG defines it. */
 const lowestContrast = () =>
   canvas.evaluate((c) => {
