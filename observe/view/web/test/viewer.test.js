@@ -542,6 +542,44 @@ test("names the dumps of two failures after their jobs", async (t) => {
   await screenshots("failures");
 });
 
+/** Traces AllReduces of 1 MiB on two emulated hosts, and checks the timeline and the replay of the trace. */
+async function checkClusterTrace(name, flags, transport) {
+  const dir = `${out}/${name}`;
+  rmSync(dir, { recursive: true, force: true });
+  const args = `${flags} --sizes 1M --mode latency -n 3 -w 1 --repeats 0`.split(" ");
+  execFileSync(`${out}/cluster`, [`${out}/arbench`, ...args], {
+    env: { ...process.env, RINGO_TRACE_DIR: dir },
+  });
+  await openExport("ringo", name);
+
+  const { processes } = JSON.parse(outputOf("ringo", `status ${name} --json`));
+  assert.equal(new Set(processes.map((p) => p.host)).size, 2);
+  for (const chart of [canvas, stages]) {
+    assert.deepEqual(
+      (await captions(chart)).filter((text) => text.startsWith("rank ")),
+      processes.map((p, rank) => `rank ${rank} (${p.host})`),
+    );
+  }
+  await see(new RegExp(`4 of 4 ranks, \\S*${transport}`));
+  const legend = await page.locator(".card", { has: stages }).locator(".swatch").allTextContents();
+  for (const stage of ["send", "receive", "reduce", "critical path"])
+    assert.ok(legend.includes(stage), legend.join());
+  assert.match(await selectedOperation(), /allreduce .*, 1 MiB/);
+  assert.equal(await page.getByText("could not be aligned").count(), 0);
+  await see("Sensitivity");
+  await screenshots(name);
+
+  await openTab("step");
+  await see("The plan that ran");
+  await press("End");
+  await see(/[1-9]\d* result chunks? complete/);
+  assert.equal(await page.getByRole("alert").count(), 0);
+}
+
+test("opens a trace of several hosts", () => checkClusterTrace("hosts", "-t tcp", "tcp"));
+
+test("opens a trace of GPUs", () => checkClusterTrace("gpus", "--device cuda", "verbs"));
+
 /** Returns the lowest contrast between the label of a job and its block, as WCAG defines it. */
 const lowestContrast = () =>
   canvas.evaluate((c) => {
