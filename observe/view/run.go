@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -50,10 +51,20 @@ type Progress struct {
 // sizeLimit returns the largest size of a run on the given number of ranks.
 func sizeLimit(ranks int) int { return min(maxBytes, maxTotalBytes/ranks) }
 
+// algorithmsFor returns the algorithms that a run of c may name. Not every schedule is among them: the Bruck
+// allgather, for example, runs only as a part of other algorithms.
+func (r *Runner) algorithmsFor(c schedule.Collective) []string {
+	selectable := tuner.AlgorithmsFor(c)
+	return slices.DeleteFunc(schedule.Names(c), func(name string) bool {
+		return !slices.Contains(selectable, name) || !slices.Contains(r.Algorithms, name)
+	})
+}
+
 // A runForm is what the page offers for a run.
 type runForm struct {
 	*Runner
-	Sizes map[int][]int `json:"sizes"` // ascending, by number of ranks
+	Collectives []algorithms  `json:"collectives"`
+	Sizes       map[int][]int `json:"sizes"` // ascending, by number of ranks
 }
 
 // form returns the choices that r.validate accepts. It returns nil if r is nil.
@@ -63,6 +74,9 @@ func (r *Runner) form() *runForm {
 	}
 
 	f := &runForm{Runner: r, Sizes: map[int][]int{}}
+	for _, c := range schedule.Collectives() {
+		f.Collectives = append(f.Collectives, algorithms{c.String(), append([]string{tuner.Auto}, r.algorithmsFor(c)...)})
+	}
 	for ranks := 2; ranks <= maxRanks; ranks++ {
 		for size := minBytes; size <= sizeLimit(ranks); size *= 2 {
 			f.Sizes[ranks] = append(f.Sizes[ranks], size)
@@ -77,9 +91,9 @@ func (r *Runner) validate(req RunRequest) error {
 		return err
 	}
 
-	names := slices.DeleteFunc(schedule.Names(c), func(name string) bool { return !slices.Contains(r.Algorithms, name) })
+	names := r.algorithmsFor(c)
 	switch {
-	case req.Algorithm != "auto" && !slices.Contains(names, req.Algorithm):
+	case req.Algorithm != tuner.Auto && !slices.Contains(names, req.Algorithm):
 		return fmt.Errorf("unknown algorithm %q, want auto or one of %v", req.Algorithm, names)
 	case !slices.Contains(r.Types, req.Type):
 		return fmt.Errorf("unknown type %q, want one of %v", req.Type, r.Types)

@@ -10,7 +10,7 @@ export interface State {
 }
 export type Algorithms = { collective: string; names: string[] };
 export type Runner = {
-  algorithms: string[];
+  collectives: Algorithms[];
   types: string[];
   transports: string[];
   unavailable?: Record<string, string[]>;

@@ -55,7 +55,7 @@ function useTheme() {
 }
 
 function Views({ tab, session, onRun }: { tab: string; session: Session; onRun: () => void }) {
-  const { algorithms, sources, runner, cluster, closed } = session.state!;
+  const { sources, runner, cluster, closed } = session.state!;
   const limit = `The viewer keeps the latest ${sources.length} files, runs and snapshots.`;
   return (
     <>
@@ -63,7 +63,7 @@ function Views({ tab, session, onRun }: { tab: string; session: Session; onRun: 
       {/* A run continues while another tab is shown. */}
       {runner && (
         <div class="stack" hidden={tab !== "run"}>
-          <RunView runner={runner} algorithms={algorithms} onStart={onRun} onDone={session.refresh} />
+          <RunView runner={runner} onStart={onRun} onDone={session.refresh} />
         </div>
       )}
       {tab === "timeline" && <TimelineView session={session} />}

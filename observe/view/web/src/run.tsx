@@ -1,6 +1,6 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
-import { run, type Algorithms, type Progress, type Runner, type RunRequest } from "./api";
+import { run, type Progress, type Runner, type RunRequest } from "./api";
 import { Alert, Card, PlanFields, Select } from "./controls";
 import { exactBytes } from "./format";
 
@@ -16,11 +16,10 @@ const defaults: RunRequest = {
 type Status = { running?: AbortController; verified?: boolean; canceled?: boolean; error?: string };
 
 const canRun = (runner: Runner, algorithm: string, transport: string): boolean =>
-  runner.algorithms.includes(algorithm) && !runner.unavailable?.[transport]?.includes(algorithm);
+  !runner.unavailable?.[transport]?.includes(algorithm);
 
 interface Props {
   runner: Runner;
-  algorithms: Algorithms[];
   onStart: () => void;
   onDone: () => Promise<unknown>;
 }
@@ -53,7 +52,7 @@ export function RunView(props: Props): VNode {
   }
 
   const runnable = (name: string) => canRun(props.runner, name, request.transport);
-  const algorithms = props.algorithms.map((a) => ({ ...a, names: ["auto", ...a.names.filter(runnable)] }));
+  const algorithms = props.runner.collectives.map((a) => ({ ...a, names: a.names.filter(runnable) }));
   return (
     <>
       <div class="toolbar">

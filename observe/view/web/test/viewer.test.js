@@ -182,6 +182,20 @@ test("offers only the algorithms that the transport can run", async () => {
   await page.goto("about:blank");
 });
 
+test("offers only the algorithms that arbench accepts for a collective", async () => {
+  await page.goto(server.url);
+  await choose(page, "Transport", "shm");
+  await choose(page, "Collective", "alltoall");
+  await choose(page, "Algorithm", "bruck");
+  await choose(page, "Collective", "allgather");
+
+  const { stderr } = spawnSync(`${out}/arbench`, ["-C", "allgather", "-a", "bruck"], { encoding: "utf8" });
+  const accepted = stderr.match(/available: (.*)/)[1].split(", ");
+  for (const name of await optionsOf("Algorithm")) assert.ok(accepted.includes(name), name);
+  assert.equal(await valueOf("Algorithm"), "auto");
+  await page.goto("about:blank");
+});
+
 test("offers only the sizes that the ranks can run", async () => {
   await page.goto(server.url);
   await choose(page, "Size", "256 MiB");
