@@ -68,6 +68,8 @@ func TestDecodeJSON(t *testing.T) {
 	assert.Equal(t, 1, v.A)
 
 	assert.ErrorContains(t, DecodeJSON([]byte(`{"B": 1}`), &v), `"B"`)
+	assert.EqualError(t, DecodeJSON([]byte(`[]`), &v), "found an array, want an object")
+	assert.EqualError(t, UnmarshalJSON([]byte(`[]`), &v), "found an array, want an object")
 	assert.ErrorIs(t, DecodeJSON([]byte(`{"A": 1} {"A": 2}`), &v), ErrFurtherDocument)
 	assert.ErrorIs(t, DecodeJSON([]byte(`{"A": 1}}`), &v), ErrFurtherDocument)
 }

@@ -20,7 +20,7 @@ func DecodeJSON(text []byte, v any) error {
 	if err := decoder.Decode(v); err == io.EOF {
 		return errors.New("the file is empty")
 	} else if err != nil {
-		return err
+		return WithoutGoTypes(err)
 	}
 
 	if _, err := decoder.Token(); err != io.EOF {
@@ -32,7 +32,7 @@ func DecodeJSON(text []byte, v any) error {
 // UnmarshalJSON is like [DecodeJSON], but skips unknown keys. Use it if v declares only some fields of a format.
 func UnmarshalJSON(text []byte, v any) error {
 	if err := json.Unmarshal(text, v); err != nil {
-		return err
+		return WithoutGoTypes(err)
 	}
 	return checkKeys(text, v)
 }
