@@ -37,8 +37,11 @@ func (s *simulation) queueChanges() error {
 		}
 
 		node := cluster.nodeNamed(change.Node)
-		if node < 0 || change.GPU >= cluster.Nodes[node].GPUs {
-			return fmt.Errorf("sim: change refers to an unknown node or GPU (node %q, GPU %d)", change.Node, change.GPU)
+		if node < 0 {
+			return fmt.Errorf("sim: a change refers to the unknown node %q, want a name such as %q", change.Node, cluster.Nodes[0].Name)
+		}
+		if gpus := cluster.Nodes[node].GPUs; change.GPU >= gpus {
+			return fmt.Errorf("sim: a change refers to GPU %d of node %q, want 0 to %d", change.GPU, change.Node, gpus-1)
 		}
 
 		// GPUs that come up on a node that has never failed are new, so they are offline until then.

@@ -144,3 +144,11 @@ func TestMeanJCTDoesNotOverflow(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, wait, mean)
 }
+
+func TestChangeOfUnknownGPU(t *testing.T) {
+	_, err := runOnNode(t, sim.Config{Changes: []sim.Change{{Node: "n0", GPU: -1}}})
+	assert.ErrorContains(t, err, `unknown node "n0", want a name such as "n"`)
+
+	_, err = runOnNode(t, sim.Config{Changes: []sim.Change{{Node: "n", GPU: 2}}})
+	assert.ErrorContains(t, err, `GPU 2 of node "n", want 0 to 1`)
+}
