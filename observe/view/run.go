@@ -22,7 +22,7 @@ const (
 type Runner struct {
 	// Algorithms, Types and Transports list the values that a RunRequest may have. Algorithm "auto" is
 	// always allowed.
-	Algorithms []string `json:"algorithms"`
+	Algorithms []string `json:"-"`
 	Types      []string `json:"types"`
 	Transports []string `json:"transports"`
 	// Unavailable lists, by transport, the algorithms that cannot run on it.

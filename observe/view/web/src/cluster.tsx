@@ -44,7 +44,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
           onClick={(p) => setName(chart.jobAt(zoom.time(p), p.y)?.name ?? "")}
           {...zoom.gestures}
         />
-        {outages && <small>Hatched GPUs are down. They do not count as idle.</small>}
+        {outages && <small>Hatched GPUs are down.</small>}
         {selected ? (
           <JobDetails chart={chart} job={selected} />
         ) : (

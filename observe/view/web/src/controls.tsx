@@ -25,6 +25,7 @@ export function Select<T>(props: {
   );
 }
 
+// These must not exceed maxRanks in run.go, up to which the server lists the sizes.
 const rankCounts = Array.from({ length: 63 }, (_, i) => i + 2);
 
 /** Selects a collective, one of its algorithms and a number of ranks. */
