@@ -68,7 +68,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epo
 	compute := func() error {
 		shard := sampler.Shard(job)
 		reducer.Begin(ctx, len(shard))
-		reducer.Ready(0, gradient(weights, shard))
+		reducer.Ready(0, gradient(weights, shard)) // the mean over the shard, not the sum
 		return nil
 	}
 

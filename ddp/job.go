@@ -311,12 +311,7 @@ func (j *Job) Size() int {
 	return j.size
 }
 
-// fence returns the fencing number of the current group, which grows whenever the job's ranks change or the job
-// is launched again; see [allreduce.Group.Fence]. It is 0 on a spare that has yet to join.
-//
-// [Job.Checkpoint] puts this number in the names of its files. A rank that was evicted during [Job.Save], or an
-// older copy of a requeued job, may still be writing. Its files have a lower number, so they are not taken for
-// later than those of the current ranks.
+// fence returns the fencing number of the current group; see [adapter.Control.Fence].
 func (j *Job) fence() uint64 {
 	if j.whole == nil {
 		return 0

@@ -1,6 +1,18 @@
 // Package adapter has the operations on a ddp.Job that only adapters for training runtimes need, such as ddp/gomlx and
 // ddp/gorgonia. Training programs do not need it. [Of] returns the operations for a job.
 //
+// An adapter that runs a whole step itself has this loop, without the checks of errors:
+//
+//	control := adapter.Of(job)
+//	for job.Step() < steps {
+//		err = job.Next(ctx, state) // admits ranks, and gives them the state
+//		err = control.Exchange(ctx, note, func(r adapter.Round) error {
+//			return sumGradients(r.Group()) // runs again if a rank fails
+//		})
+//		update(state)
+//		job.EndStep()
+//	}
+//
 // Only package ddp implements the interfaces of this package, so a release may add methods to them.
 package adapter
 
@@ -58,6 +70,10 @@ type Control interface {
 
 	// Fence returns the fencing number of the job's current group, for the names of checkpoints; see
 	// [allreduce.Group.Fence]. It is 0 on a spare that has yet to join.
+	//
+	// The number grows whenever the job's ranks change or the job is launched again. A rank that was evicted during
+	// Job.Save, or an older copy of a requeued job, may still be writing. Its files have a lower number, so they are
+	// not taken for later than those of the current ranks.
 	Fence() uint64
 
 	// Claim returns ddp.ErrSuperseded if another job has taken over the checkpoint directory dir. It is for adapters
