@@ -185,7 +185,7 @@ run_in_order() {
 gomlx_packages=(. ./examples/... ./internal/...)
 
 # The tests of emulated clusters that are too slow for the gate.
-longest_cluster_tests='^TestDriverCalls$|^TestLossOfOneGPU$'
+longest_cluster_tests='^TestQualification|^TestDriverCalls$|^TestLossOfOneGPU$'
 all_types_on_gpudirect='^TestGPUDirect$/all_types'
 
 # test_units FLAG... runs the unit tests, and shares their binaries with make test.

@@ -17,7 +17,7 @@ import (
 // TestRecipe adds a collective to a copy of the root module, as "Add a collective" in CONTRIBUTING.md describes, and
 // runs the tests that the recipe names.
 func TestRecipe(t *testing.T) {
-	testenv.Long(t)
+	testenv.Costly(t)
 	dir := t.TempDir()
 	copyModule(t, dir, rootDir)
 

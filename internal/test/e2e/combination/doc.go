@@ -41,6 +41,6 @@
 // or more particular values, add them to regressions. A failure prints the command that runs its job alone.
 //
 //	.ci/run combination      # every valid pair of values
-//	.ci/full random          # random combinations, among other tests
+//	.ci/full random          # the pairs with a new seed and limits on real time
 //	.ci/env go test ./internal/test/e2e/combination -combinations 200 -only memory=gpu,ending=kill
 package combination
