@@ -278,6 +278,9 @@ func TestModels(t *testing.T) {
 			if c.needsXLA && !onXLA {
 				t.Skip("GoMLX's Go backend cannot train this model")
 			}
+			if !c.needsXLA && !testenv.Exhaustive() {
+				skipOnXLA(t)
+			}
 			if c.tolerance == 0 {
 				c.tolerance = tolerance
 			}
