@@ -62,7 +62,7 @@ pack() {
     mkdir -p "$root/$(dirname "$lib")"
     cp -L "$lib" "$root/$lib"
   done
-  echo "export RINGO_TEST_SEED=${RINGO_TEST_SEED-} RINGO_TEST_TIMED=${RINGO_TEST_TIMED-}" >"$root/job"
+  for f in RINGO_TEST_{SEED,TIMED,EXHAUSTIVE}; do echo "export $f=${!f-}"; done >"$root/job"
   echo "$job" >>"$root/job"
   (cd "$root" && find . | cpio -o -H newc --quiet | gzip -1) >"$root.img"
 }

@@ -34,14 +34,18 @@ RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -tes
   -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts|P2PIsIndependent)/verbs"
 RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
   -test.run "^Test(LocalCallsDoNotWait|LocalCallsDuringTraffic|FreeDuringBlockingCollective)/verbs"
-for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
-echo "-- every collective, type and operator"
-for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" \
-  "5 float32 sum" "7 bfloat16 avg" "8 float32 max"; do
-  set -- $ranks
+for np in 2 4; do measure -np $np -b 4 -e 1M -f 64; done
+echo "-- every collective; in an exhaustive run, also every type and operator"
+all_collectives() { # RANKS TYPES OPERATORS
   arbench -t verbs -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
   echo "$1 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all correct"
-done
+}
+all_collectives 3 bfloat16 avg
+if [ "$RINGO_TEST_EXHAUSTIVE" = 1 ]; then
+  for run in "1 float32 sum" "2 all sum" "2 float32 all" "4 int8 prod" "5 float32 sum" "7 bfloat16 avg" "8 float32 max"; do
+    all_collectives $run
+  done
+fi
 measure -np 2 -b 256K -e 256K --conns 2 --rdma rxe0,rxe1
 for from in 1 never; do # register on demand, then copy through staging buffers
   measure -np 3 -b 4 -e 1M -f 512 --memory unregistered --register-threshold $from

@@ -21,6 +21,11 @@ func Long(t testing.TB) {
 	}
 }
 
+// Exhaustive reports whether costly tests run all their cases.
+func Exhaustive() bool {
+	return os.Getenv("RINGO_TEST_EXHAUSTIVE") == "1" && !testing.Short()
+}
+
 // Required reports whether RINGO_TEST_REQUIRE lists capability by name.
 func Required(capability string) bool {
 	list := strings.ReplaceAll(os.Getenv("RINGO_TEST_REQUIRE"), " ", "")
