@@ -1,7 +1,8 @@
 # The runner that .ci/run, .ci/full and .ci/release share.
 #
 # A check is a function check_NAME. It fails if any of its commands does, but the remaining commands still
-# run. The shell does not report a failure on the left of && or ||, so write one command per line.
+# run. The shell does not report a failure on the left of && or ||, so write one command per line. In the
+# background, it reports a failure only within a function, such as within or go_test.
 #
 # shellcheck shell=bash disable=SC2034 # the scripts use these variables
 set -uo pipefail
