@@ -34,7 +34,7 @@ RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -tes
   -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts|P2PIsIndependent)/verbs"
 RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
   -test.run "^Test(LocalCallsDoNotWait|LocalCallsDuringTraffic|FreeDuringBlockingCollective)/verbs"
-for np in 2 4; do measure -np $np -b 4 -e 1M -f 64; done
+for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
 echo "-- every collective; in an exhaustive run, also every type and operator"
 all_collectives() { # RANKS TYPES OPERATORS
   arbench -t verbs -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
