@@ -62,7 +62,7 @@ type Group struct {
 	conns      *bootstrap.Connections // the connections to the other ranks
 	health     *health.Monitor        // conns.Health; holds the error that makes the group unusable
 	lost       []Member               // see Lost
-	p2p        *p2p.Engine            // runs sends and receives, without mu
+	p2p        *p2p.Engine            // runs sends and receives
 	recorder   *flight.Recorder
 	log        *record.Log
 	ledger     *record.Ledger // cfg.ledger, which every call reads
@@ -72,26 +72,24 @@ type Group struct {
 	// These fields are safe for concurrent use.
 	splits           atomic.Uint64           // number of calls of Split and Sub
 	growRequest      atomic.Pointer[Request] // see takeGrowRequest
-	queue            queue                   // the collectives that have to wait for their turn
+	queue            queue                   // orders the collectives
 	planner          *planner.Planner
 	buffers          *buffers.Manager
 	mismatchReturned atomic.Bool   // see noteMismatch
 	closing          atomic.Bool   // set by the first call of Close
 	closed           chan struct{} // closed when that call returns
 
-	// mu is held while a collective runs. It guards the transports and the fields below.
-	mu       progress.Mutex
-	recent   recentCalls
-	barrier  *prepared // created on first use
-	inFlight inFlight
-	wait     collectiveWait
+	// Only the driver of the queue uses the transports and these fields.
+	short   planner.ShortCall // the script that runs alone
+	recent  recentCalls
+	barrier barrier
+	wait    collectiveWait
 }
 
 // newGroup returns a group that owns conns. If a peer failed late in the bootstrap, conns is already
 // aborted and may lack a runner. The group then serves only to report that error and to Shrink.
 func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 	g := &Group{
-		mu:       progress.NewMutex(),
 		cfg:      cfg,
 		ledger:   cfg.ledger,
 		progress: cfg.progress,
@@ -104,11 +102,10 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		closed:   make(chan struct{}),
 	}
 	g.wait.init(g.progress, conns.Host)
-	g.queue.g = g
-	g.queue.drain = g.drainQueue
-	g.queue.Init(&heap, g.progress, &g.queue)
+	g.barrier.request = barrierAllReduce()
+	g.queue.init(g)
 	if conns.Runner != nil {
-		conns.Runner.OnQueued(g.offerQueued)
+		conns.Runner.OnQueued(g.queue.beginMore)
 		conns.Runner.SetWaiter(&g.wait)
 		g.queue.hasRemoteRanks = conns.Runner.HasRemoteRanks()
 	}

@@ -35,6 +35,13 @@ func (g *Group) announce(isP2P bool) error {
 	return g.hooks.Calling(isP2P)
 }
 
+// announceQueued tells the test hooks, if there are any, that a collective has entered the queue.
+func (g *Group) announceQueued() {
+	if g.hooks != nil {
+		g.hooks.Queued()
+	}
+}
+
 // announceWait tells the test hooks, if there are any, that the user waits for a started collective.
 func (g *Group) announceWait() {
 	if g.hooks != nil {

@@ -27,7 +27,7 @@ type prepared struct {
 
 	messages []p2p.Message // of a point-to-point request
 
-	// bound belongs to a collective. After Prepare, it is guarded by Group.mu. It is allocated separately, because
+	// bound belongs to a collective. After Prepare, it is guarded like a call in flight. It is allocated separately, because
 	// the runner keeps pointers into it, which must not keep the buffers of request reachable.
 	bound *boundCall
 }

@@ -404,8 +404,8 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote, pat
 func (g *Group) history(ctx context.Context) membership.History {
 	const attempts = 100
 	for range attempts {
-		if g.mu.TryLock() {
-			defer g.mu.Unlock()
+		if g.queue.lockUnlessDriven() {
+			defer g.queue.Unlock()
 			return g.health.History()
 		}
 		if !sleep.For(ctx, time.Millisecond) {

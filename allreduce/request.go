@@ -95,6 +95,12 @@ func (r *Request) isP2P() bool { return r.kind >= sendRequest }
 // admitToDevice.
 func (r *Request) isPrepared() bool { return r.persistent != nil && r == &r.persistent.request }
 
+// isPlain reports whether r, a collective or a barrier, is on host memory, and has no error that shows without planning it.
+func (r *Request) isPlain() bool {
+	isOpen := r.persistent == nil || !r.persistent.closed.Load()
+	return isOpen && r.err == nil && r.Tag == 0 && !r.usesDevice()
+}
+
 // name returns the name of the operation for error messages.
 func (r *Request) name() string {
 	switch r.kind {
@@ -111,19 +117,28 @@ func (r *Request) name() string {
 	}
 }
 
-// call returns the arguments of a collective. boundCall.isCompiledFor must compare the same fields.
-func (r *Request) call() planner.Call {
-	return planner.Call{
-		Collective: schedule.Collective(r.Collective),
-		Type:       r.Type,
-		Op:         r.Op,
-		Root:       r.Root,
-		DstLen:     r.Dst.Len(),
-		SrcLen:     r.Src.Len(),
-		Counts:     r.Counts,
-		RecvCounts: r.RecvCounts,
-		Caller:     r.caller,
+// setCall sets c to the arguments of the collective r, except for its buffers.
+func (r *Request) setCall(c *planner.Call) {
+	c.Collective = schedule.Collective(r.Collective)
+	c.Type = r.Type
+	c.Op = r.Op
+	c.Root = r.Root
+	c.DstLen = r.Dst.Len()
+	c.SrcLen = r.Src.Len()
+	c.Counts = r.Counts
+	c.RecvCounts = r.RecvCounts
+	c.Caller = r.caller
+}
+
+// isCall reports whether setCall would leave c as it is.
+func (r *Request) isCall(c *planner.Call) bool {
+	if c.DstLen != r.Dst.Len() || c.SrcLen != r.Src.Len() || Collective(c.Collective) != r.Collective {
+		return false
 	}
+	if c.Type != r.Type || c.Op != r.Op || c.Root != r.Root || c.Caller != r.caller {
+		return false
+	}
+	return planner.SameCounts(c.Counts, r.Counts) && planner.SameCounts(c.RecvCounts, r.RecvCounts)
 }
 
 // flatten returns the members of a batch, or else r itself.
@@ -160,6 +175,9 @@ func (r *Request) message() p2p.Message {
 func (r *Request) resources() progress.Resources {
 	if p := r.persistent; p != nil {
 		return progress.Resources{Runs: &p.runs}
+	}
+	if !r.isP2P() && !r.usesDevice() { // Free asks the queue
+		return progress.Resources{}
 	}
 	return progress.Resources{Hold: r.hold(nil)}
 }
@@ -204,7 +222,7 @@ func (r *Request) checkNoTag() error {
 }
 
 // validateRequest validates a request that will run later. It also copies the counts, which the caller
-// may change meanwhile, and clears a buffer that this rank ignores. It does not need g.mu.
+// may change meanwhile, and clears a buffer that this rank ignores. Any goroutine may call it.
 func (g *Group) validateRequest(r *Request) error {
 	if err := g.health.Err(); err != nil {
 		return err
@@ -226,7 +244,8 @@ func (g *Group) validateRequest(r *Request) error {
 	r.Counts = slices.Clone(r.Counts)
 	r.RecvCounts = slices.Clone(r.RecvCounts)
 
-	call := r.call()
+	var call planner.Call
+	r.setCall(&call)
 	var layout schedule.Layout
 	err := g.planner.Layout(&layout, &call)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 )
 
 // A collectiveWait lets a caller that waits in a collective advance the other started work, by the rules of
-// package progress. It is the job.Waiter of the group's runner. Most small collectives never have to wait. A
-// collectiveWait is guarded by Group.mu.
+// package progress. It is the job.Waiter of the group's runner. Most small collectives never have to wait. Only
+// the driver of the queue uses it.
 type collectiveWait struct {
 	wait    progress.Wait
 	spinner spinwait.Spinner
@@ -19,7 +19,7 @@ type collectiveWait struct {
 
 	// These are set only while the queue runs a collective.
 	onWorker bool         // the worker runs it, so no caller waits here
-	timed    bool         // others are queued behind it, so runNext needs long
+	timed    bool         // others are queued behind it, so runFirst needs long
 	since    observe.Time // when the wait began, if it is timed
 	long     bool         // a timed wait has lasted for progress.HandoffDelay
 }

@@ -13,22 +13,30 @@ import (
 
 // Work is the handle of a started request. It is safe for concurrent use.
 type Work struct {
-	g  *Group
-	op progress.Operation
+	g *Group
+
+	// A collective is in a slot of the queue until it completes, and then leaves its result here.
+	slot     *slot // guarded by the queue's lock
+	err      error // constant once complete is set
+	complete atomic.Bool
+
+	message *startedMessage // nil for a collective
+
 	// watched is set from a call of Done before the completion until the next call of Wait.
 	watched atomic.Bool
 	// measuresOverlap is set from the start of a large request until the first call of Wait, which takes started.
 	measuresOverlap atomic.Bool
 	started         record.Started
 
-	// One of these is used, depending on the request.
-	transfer   *p2p.Transfer // nil for a collective
-	collective queuedCollective
+	// collected is set once Wait has returned the result of a persistent request, whose next run may then reuse the handle.
+	collected    atomic.Bool
+	isPersistent bool
 }
 
-// A messageWork is a Work and its transfer in one allocation.
-type messageWork struct {
+// A startedMessage is a send, a receive or a batch, together with its handle.
+type startedMessage struct {
 	work     Work
+	op       progress.Operation
 	transfer p2p.Transfer
 }
 
@@ -58,29 +66,26 @@ func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 }
 
 // start implements Group.Start and Persistent.Start.
-func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
+func (g *Group) start(ctx context.Context, r *Request) (w *Work, err error) {
 	if err := g.noteCall(r); err != nil {
 		return nil, err
 	}
 
-	validated := false
 	if r.involvesDevice() {
 		run := *r
 		if err := g.admitToDevice(&run); err != nil {
 			return nil, g.noteResult(err)
 		}
 		r = &run
-		validated = r.kind == collectiveRequest
 	}
 
-	w := g.launch(ctx, r)
-	if w == nil {
-		var err error
-		if w, err = g.submit(ctx, r, validated); err != nil {
-			return nil, g.noteResult(err)
-		}
-	} else if g.hooks != nil {
-		g.hooks.Queued()
+	if r.isP2P() {
+		w, err = g.startMessages(ctx, r)
+	} else if w, err = g.queue.start(ctx, r); err == nil {
+		g.announceQueued()
+	}
+	if err != nil {
+		return nil, g.noteResult(err)
 	}
 
 	if p := r.persistent; p != nil {
@@ -89,26 +94,23 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	return w, nil
 }
 
-// submit hands r to its scheduler. It first validates r, unless r is a collective that admitToDevice has validated.
-func (g *Group) submit(ctx context.Context, r *Request, validated bool) (*Work, error) {
-	var messages []p2p.Message
-	var err error
-	if r.isP2P() {
-		messages, err = g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
-	} else if !validated {
-		err = g.validateRequest(r)
-	}
+// startMessages validates and starts a send, a receive or a batch.
+func (g *Group) startMessages(ctx context.Context, r *Request) (*Work, error) {
+	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
 	if err != nil {
 		return nil, err
 	}
 
-	w := g.newWork(r)
-	w.beginOverlap(r, messages)
-	if r.isP2P() {
-		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
-	} else {
-		g.enqueue(ctx, w, r, fromStart)
+	received := 0
+	for i := range messages {
+		if m := &messages[i]; m.Kind != p2p.Send { // a long message travels only once its receive has begun
+			received += m.Data.Len()
+		}
 	}
+
+	w := g.newWork(r)
+	w.beginOverlap(received)
+	g.p2p.Start(ctx, &w.message.transfer, &w.message.op, messages, r.resources())
 	return w, nil
 }
 
@@ -116,38 +118,60 @@ func (g *Group) submit(ctx context.Context, r *Request, validated bool) (*Work, 
 // Wait has returned the result.
 func (g *Group) newWork(r *Request) *Work {
 	if p := r.persistent; p != nil {
-		if w := p.spare.Swap(nil); w != nil && w.op.Reuse() {
+		if w := p.spare.Swap(nil); w != nil && w.collected.Swap(false) {
+			w.complete.Store(false)
 			w.watched.Store(false)
 			return w
 		}
 	}
-	if !r.isP2P() {
-		return &Work{g: g}
-	}
 
-	m := new(messageWork)
-	m.work.g = g
-	m.work.transfer = &m.transfer
-	return &m.work
+	var w *Work
+	if r.isP2P() {
+		m := new(startedMessage)
+		w = &m.work
+		w.message = m
+	} else {
+		w = new(Work)
+	}
+	w.g = g
+	w.isPersistent = r.persistent != nil
+	return w
 }
 
-// beginOverlap begins to measure how long the program computes between starting r and waiting for it. It does
-// so only for large requests. messages holds the messages of r if it is a send, a receive or a batch.
-func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
-	bytes := 0
-	if !r.isP2P() {
-		bytes = max(r.Dst.Len(), r.Src.Len())
-	}
-	for i := range messages {
-		if m := &messages[i]; m.Kind != p2p.Send { // a long message travels only once its receive has begun
-			bytes += m.Data.Len()
-		}
-	}
-
+// beginOverlap begins to measure how long the program computes between starting w, which moves so many bytes, and waiting for
+// it. It does so only for large requests.
+func (w *Work) beginOverlap(bytes int) {
 	if bytes >= record.MinOverlapped {
 		w.started = w.g.log.BeginOverlap(bytes, observe.Now())
 		w.measuresOverlap.Store(true)
 	}
+}
+
+// finish completes w, a collective, with err. The caller holds the queue's lock.
+func (w *Work) finish(err error) {
+	w.slot = nil
+	w.err = err
+	w.complete.Store(true)
+}
+
+func (w *Work) isComplete() bool {
+	if m := w.message; m != nil {
+		return m.op.Complete()
+	}
+	return w.complete.Load()
+}
+
+// collect returns the result of w, which is complete, and allows its reuse.
+func (w *Work) collect() error {
+	err := w.err
+	if m := w.message; m != nil {
+		err = m.op.Err()
+	}
+
+	if w.isPersistent {
+		w.collected.Store(true)
+	}
+	return err
 }
 
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
@@ -164,7 +188,7 @@ func (w *Work) Wait(ctx context.Context) error {
 	}
 	if w.watched.Load() {
 		w.watched.Store(false)
-		w.g.ledger.CollectWatched(observe.Now(), w.op.Complete())
+		w.g.ledger.CollectWatched(observe.Now(), w.isComplete())
 	}
 
 	completed := w.await(ctx)
@@ -179,24 +203,25 @@ func (w *Work) Wait(ctx context.Context) error {
 	if !completed {
 		return context.Cause(ctx)
 	}
-	return w.g.noteResult(w.op.Collect())
+	return w.g.noteResult(w.collect())
 }
 
 // await reports whether w has completed before ctx was done.
 func (w *Work) await(ctx context.Context) bool {
-	if w.transfer != nil {
-		return w.op.Complete() || w.transfer.Await(ctx)
+	if m := w.message; m != nil {
+		return m.op.Complete() || m.transfer.Await(ctx)
 	}
 	w.g.announceWait()
-	return w.g.awaitCollective(ctx, w)
+	return w.complete.Load() || w.g.queue.await(ctx, w)
 }
 
 // isExpiring reports whether w has completed, or is about to fail because of its own deadline.
 func (w *Work) isExpiring() bool {
-	if w.transfer != nil && w.transfer.OutlastsContext() {
-		return false
+	m := w.message
+	if m == nil {
+		return w.g.queue.isExpiring(w)
 	}
-	return w.op.Overdue() || w.op.Complete()
+	return !m.transfer.OutlastsContext() && (m.op.Overdue() || m.op.Complete())
 }
 
 // Done returns a channel that is closed when the operation has completed.
@@ -206,12 +231,12 @@ func (w *Work) isExpiring() bool {
 // apply to it. [observe.Account] also counts the time as waiting, unless the program polls the channel, or its
 // previous call of Wait has shown that it computes after calling Done.
 func (w *Work) Done() <-chan struct{} {
-	if !w.op.Complete() {
+	if !w.isComplete() {
 		w.watched.Store(true)
 	}
 
-	if w.transfer != nil {
-		return w.transfer.Done()
+	if w.message != nil {
+		return w.message.transfer.Done()
 	}
 	w.g.announceWait()
 	return w.g.queue.done(w)
@@ -220,14 +245,14 @@ func (w *Work) Done() <-chan struct{} {
 // Status describes the message of a receive that has completed without an error. For a batch, it
 // describes the message that matched last. It is zero for other operations.
 func (w *Work) Status() Status {
-	if w.transfer == nil {
+	if w.message == nil {
 		return Status{}
 	}
-	return newStatus(w.transfer.Status())
+	return newStatus(w.message.transfer.Status())
 }
 
 // Cancel withdraws a receive that has not matched a message yet, or a batch of nothing but such
 // receives, and reports whether it did (MPI_Cancel). The work then completes with [ErrWithdrawn], its
 // buffer is untouched, and the group remains usable. Otherwise Cancel has no effect, and the caller must
 // still wait for the operation.
-func (w *Work) Cancel() bool { return w.transfer != nil && w.transfer.Cancel() }
+func (w *Work) Cancel() bool { return w.message != nil && w.message.transfer.Cancel() }

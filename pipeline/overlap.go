@@ -16,7 +16,7 @@ import (
 //   - Each flow has its own routes to the local ranks, and steps take turns on the lanes.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 //
-// Short jobs within a host overlap only with each other, in an intranode.ScriptQueue, which needs none of this bookkeeping.
+// Short collectives within a host need none of this bookkeeping. They overlap only with each other, as a [Script] each.
 //
 // Overlapping jobs share their connections, because a connection for each job would multiply sockets and
 // handshakes. They are not fused into one job, as in Horovod, because the ranks would need a round trip to agree
@@ -30,7 +30,7 @@ import (
 const maxTrafficAhead = 16 << 20
 
 // Start adds j to the jobs that make progress together, and reports whether it has done so. It returns false if
-// the jobs in flight leave too little memory or queue space for j, or if j is short and they are not, or the reverse. j
+// the jobs in flight leave too little memory or queue space for j. j
 // must have host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
 // The caller must pass all started jobs to Run or TryFinish, in the order in which it started them, before it runs any other
@@ -38,15 +38,7 @@ const maxTrafficAhead = 16 << 20
 // an error of Run.
 func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	q := &r.queue
-	if j.Method.Short {
-		if q.len > 0 || r.scripts.Len() == job.MaxInFlight {
-			return false, nil
-		}
-		r.scripts.Push(r.node.ScriptFor(j))
-		return true, nil
-	}
-
-	if r.scripts.Len() > 0 || q.len == job.MaxInFlight {
+	if q.len == job.MaxInFlight {
 		return false, nil
 	}
 	c, err := r.prepareCall(j)
@@ -68,52 +60,27 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	return true, c.deferError(r.beginCall(c, memory))
 }
 
-// Send sends what the job that was started last can send at once. Between hosts, it does so only for a small job that is
-// alone. The messages of a series of jobs leave together at the next poll, which takes far fewer system calls.
-//
-// On a host with more ranks than CPUs, a job behind others sends at once, but only the next poll wakes its receivers. They
-// would otherwise take the CPU from this rank after every message of a series.
-//
-// Send reports whether it has succeeded. Otherwise the next Run returns the error.
-func (r *Runner) Send(ctx context.Context) (ok bool) {
-	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
-
-	switch q := &r.queue; {
-	case r.scripts.Len() > 0:
-		r.scripts.Send()
-		if r.scripts.Len() == 1 || !r.cfg.Host.Oversubscribed() {
-			r.node.Notify()
-		}
-	case q.len == 1 && !q.at(0).isFlow:
-		return r.advance(ctx)
+// Send sends what the job that was started last can send at once, provided that it runs as steps and is alone. The messages
+// of a series of jobs leave together at the next poll, which takes far fewer system calls.
+// After a failure, the next Run returns the error.
+func (r *Runner) Send() {
+	if q := &r.queue; q.len == 1 && !q.at(0).isFlow {
+		r.advance()
 	}
-	return true
 }
 
 // Poll advances the started jobs without blocking. It reports false if only Run can complete the first of them, because
 // there is none, it runs in the progress loop, or it has failed.
-func (r *Runner) Poll(ctx context.Context) (ok bool) {
-	if r.control.Aborted() != nil {
-		return false
-	}
-	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
-
-	if r.scripts.Len() > 0 {
-		err := r.scripts.Poll()
-		r.node.Notify()
-		if err != nil {
-			r.Abort(err)
-		}
-		return err == nil
-	}
-
+func (r *Runner) Poll() (ok bool) {
 	q := &r.queue
-	return q.len > 0 && !q.at(0).isFlow && q.at(0).err == nil && r.advance(ctx)
+	return r.control.Aborted() == nil && q.len > 0 && !q.at(0).isFlow && q.at(0).err == nil && r.advance()
 }
 
 // advance makes one pass over the started jobs, outside of Run.
-func (r *Runner) advance(ctx context.Context) (ok bool) {
-	_, err := r.queue.advance(ctx)
+func (r *Runner) advance() (ok bool) {
+	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
+
+	_, err := r.queue.advance(context.Background())
 	if err != nil {
 		r.Abort(r.queue.rootCause(err))
 	}
@@ -133,17 +100,14 @@ func (r *Runner) abortOnPanic(panicOnFault bool, ok *bool) {
 
 // TryFinish completes the first started job in place of Run, provided that it is done, and reports whether it has
 // completed it. It never blocks. It leaves a job that runs in the progress loop, and any error, to Run.
-func (r *Runner) TryFinish(ctx context.Context) bool {
+func (r *Runner) TryFinish() bool {
 	q := &r.queue
-	if r.control.Aborted() != nil {
+	if r.control.Aborted() != nil || q.len == 0 {
 		return false
-	}
-	if q.len == 0 {
-		return r.scripts.TryPop()
 	}
 
 	c := q.at(0)
-	if c.isFlow || c.err != nil || !c.steps.Done() || !r.finish(ctx, c) {
+	if c.isFlow || c.err != nil || !c.steps.Done() || !r.finish(c) {
 		return false
 	}
 	q.pop()
@@ -151,10 +115,10 @@ func (r *Runner) TryFinish(ctx context.Context) bool {
 }
 
 // finish completes the result of c, which is done, outside of Run.
-func (r *Runner) finish(ctx context.Context, c *call) (ok bool) {
+func (r *Runner) finish(c *call) (ok bool) {
 	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
 
-	err := c.finish(ctx)
+	err := c.finish(context.Background())
 	if err != nil {
 		r.Abort(err)
 	}
@@ -162,9 +126,8 @@ func (r *Runner) finish(ctx context.Context, c *call) (ok bool) {
 }
 
 // OnQueued sets the function that a running job calls after another goroutine has called [Runner.Queued]. If
-// the running job was itself passed to Start, the function may call Start for further jobs. If the function
-// returns an error, Run returns that error.
-func (r *Runner) OnQueued(startMore func() error) { r.queue.startMore = startMore }
+// the running job was itself passed to Start, the function may call Start for further jobs, or Abort.
+func (r *Runner) OnQueued(startMore func()) { r.queue.startMore = startMore }
 
 // SetWaiter sets the Waiter that Run calls whenever it has to wait for a peer or a GPU.
 func (r *Runner) SetWaiter(w job.Waiter) { r.control.Waiter = w }
@@ -188,10 +151,8 @@ func (r *Runner) HasRemoteRanks() bool {
 // host. It returns false as long as a connection that j needs has not been opened.
 func (r *Runner) CanOverlap(j *job.Job) bool {
 	switch {
-	case j.Method.SegmentSize > 0 || r.devices.pending != nil:
+	case j.Method.SegmentSize > 0 || r.devices.pending != nil || j.Method.Short:
 		return false
-	case j.Method.Short:
-		return true
 	case r.HasRemoteRanks() && !r.caps.Overlaps:
 		return false
 	case j.Method.Protocol == job.Steps:

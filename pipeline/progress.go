@@ -25,8 +25,8 @@ type progressQueue struct {
 	demand     job.Demand     // the sum over the calls
 	scratch    startedScratch // in shared.memory
 
-	startMore func() error // see Runner.OnQueued
-	queued    atomic.Bool  // startMore is due
+	startMore func()      // see Runner.OnQueued
+	queued    atomic.Bool // startMore is due
 
 	waiter      mixedWaiter
 	pacer       spinwait.Pacer // paces the polling of a device; reset by every event
@@ -163,7 +163,8 @@ func (q *progressQueue) runOldest(ctx context.Context) error {
 func (q *progressQueue) progress(ctx context.Context) (events int, err error) {
 	if q.queued.Load() {
 		q.queued.Store(false)
-		if err := q.startMore(); err != nil {
+		q.startMore()
+		if err := q.control.Aborted(); err != nil {
 			return 0, err
 		}
 	}

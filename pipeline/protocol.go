@@ -18,6 +18,8 @@ type Selector struct {
 	localSize int
 	// peerAccess is set if this rank is configured to map the device memory of local ranks.
 	peerAccess bool
+	// node is nil if there is no [job.LocalGroup].
+	node *intranode.Node
 }
 
 // Select returns the value for j.Method. It is a pure function of s and of the program, sizes, operator
@@ -25,7 +27,7 @@ type Selector struct {
 func (s Selector) Select(j *job.Job) job.Method {
 	var m job.Method
 	p := j.Program
-	m.WithinHost = s.runsDirect(j)
+	m.WithinHost = s.RunsDirect(p, j.Wire)
 	m.SegmentSize = segmentSize(j, m.WithinHost)
 
 	switch {
@@ -44,12 +46,12 @@ func (s Selector) Select(j *job.Job) job.Method {
 	return m
 }
 
-// runsDirect reports whether j has a direct algorithm, and s can run it.
-func (s Selector) runsDirect(j *job.Job) bool {
+// RunsDirect reports whether p is a direct algorithm, and s can run it with the given wire datatype, which may be nil.
+func (s Selector) RunsDirect(p *program.Program, wire *job.Wire) bool {
 	// Steps can scale and widen the inputs while they reduce them. But they cannot pass on partial results in a
 	// wire datatype, because they have no memory for elements of that width.
-	sched := j.Program.Schedule
-	return sched.Direct() && s.localSize == j.Layout.Ranks && (j.Wire == nil || !sched.SendsPartialResults())
+	sched := p.Schedule
+	return sched.Direct() && s.localSize == sched.Ranks && (wire == nil || !sched.SendsPartialResults())
 }
 
 // isSmall reports whether j, which does not have a direct algorithm, is small enough to run as steps. Steps

@@ -31,10 +31,10 @@ type Runner struct {
 	connected   *program.Program // latest program whose peers were connected
 
 	// The engines that implement the protocols.
-	queue   progressQueue
-	scripts intranode.ScriptQueue // the started short jobs; either this or queue is empty
-	steps   *steps.Engine
-	node    *intranode.Node // connects them to the local peers; nil if there are none
+	queue progressQueue
+
+	steps *steps.Engine
+	node  *intranode.Node // connects them to the local peers; nil if there are none
 
 	host       *executor // runs flows on host buffers
 	devices    devices
@@ -124,6 +124,7 @@ func (r *Runner) Selector() Selector {
 
 	s := Selector{worldSize: r.cfg.WorldSize}
 	if r.node != nil {
+		s.node = r.node
 		s.localSize = len(r.node.Ranks)
 		s.peerAccess = !r.node.DisablePeerAccess
 	}
@@ -147,7 +148,7 @@ func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
 		return err
 	}
 
-	if r.hasStarted() {
+	if r.queue.len > 0 {
 		return r.runStarted(ctx, j)
 	}
 	if j.Method.SegmentSize > 0 {
@@ -171,16 +172,6 @@ func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
 	}
 }
 
-// ScriptFor returns a script whose Run method does the same as r.Run for j, or nil if j needs more than the lanes to the
-// local ranks. That method is faster, because it leaves panics to the caller; see [job.RecoveredError].
-func (r *Runner) ScriptFor(j *job.Job) *intranode.Script {
-	isIdle := !r.hasStarted() && r.devices.pending == nil && r.control.Aborted() == nil
-	if !isIdle || j.OnDevice || !j.Method.Short {
-		return nil
-	}
-	return r.node.ScriptFor(j)
-}
-
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
 	"or its program requires shared memory and the Runner has no local group")
 
@@ -196,19 +187,12 @@ func (r *Runner) runProtocol(ctx context.Context, j *job.Job, p job.Protocol) er
 	}
 }
 
-// hasStarted reports whether any job that Start has accepted is in flight.
-func (r *Runner) hasStarted() bool { return r.queue.len+r.scripts.Len() > 0 }
-
 // runStarted completes j, which Start has accepted.
 func (r *Runner) runStarted(ctx context.Context, j *job.Job) error {
-	switch {
-	case r.scripts.Len() > 0 && r.scripts.Oldest() == j:
-		return r.scripts.RunOldest(ctx)
-	case r.queue.len > 0 && r.queue.at(0).job == j:
-		return r.queue.runOldest(ctx)
-	default:
+	if r.queue.at(0).job != j {
 		return errors.New("pipeline: a job runs before one that was started earlier")
 	}
+	return r.queue.runOldest(ctx)
 }
 
 // runSteps runs the sequence of j, whose buffers are on the host.
@@ -335,7 +319,6 @@ func (r *Runner) PeerGone(rank int, err error) {
 func (r *Runner) Drain() {
 	r.devices.drain()
 	r.queue.drain()
-	r.scripts.Clear()
 	r.steps.Abandon()
 	if r.node != nil {
 		r.node.Revoke()

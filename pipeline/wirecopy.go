@@ -26,7 +26,7 @@ func (w *wireCopy) stage(j *job.Job) *job.Job {
 	w.original = j
 	w.loaded = false
 
-	w.job.CopyFrom(j.Wire.Job)
+	w.job = *j.Wire.Job
 	w.job.Inherit(j)
 	return &w.job
 }

@@ -32,7 +32,7 @@ func vectorKernels(o opcode, t Type) []variant {
 	var found []variant
 	for _, set := range instructionSets {
 		if k := set.kernel(o, t); k != nil && set.supported {
-			found = append(found, variant{Name: set.name, Kernel: k})
+			found = append(found, variant{Name: set.name, Kernel: k, blocks: set.asmKernel(o, t)})
 		}
 	}
 	return found
@@ -44,14 +44,19 @@ func (set *instructionSet) kernel(o opcode, t Type) kernel {
 		return set.blocks.sumKernel()
 	}
 
-	asm := set.kernels[o][t]
-	if o.isBitwise() {
-		asm = set.bitwise[o]
-	}
+	asm := set.asmKernel(o, t)
 	if asm == nil {
 		return nil
 	}
 	return asm.withTail(genericKernel(o, t))
+}
+
+// asmKernel returns the assembly for whole blocks of an operator and a type, or nil.
+func (set *instructionSet) asmKernel(o opcode, t Type) asmKernel {
+	if o.isBitwise() {
+		return set.bitwise[o]
+	}
+	return set.kernels[o][t]
 }
 
 // withTail returns a kernel that runs k on whole blocks and tail on the remainder.
@@ -147,6 +152,13 @@ func (set *instructionSet) converter(to, from Type, tail converter) converter {
 			asm(&dst[i*to.Size()], &src[i*from.Size()], min(convertPiece, n-i), float32(factor))
 			preempt.Point()
 		}
-		tail(dst[n*to.Size():], src[n*from.Size():], factor)
+
+		switch last := elements - stride; {
+		case n == elements:
+		case last > 0 && &dst[0] != &src[0]: // converting some elements twice is faster than the scalar loop
+			asm(&dst[last*to.Size()], &src[last*from.Size()], stride, float32(factor))
+		default:
+			tail(dst[n*to.Size():], src[n*from.Size():], factor)
+		}
 	}
 }

@@ -15,6 +15,7 @@ type variant struct {
 	// Name is "generic", "avx2", "avx512" or "neon".
 	Name   string
 	Kernel kernel
+	blocks asmKernel // the part of Kernel for whole blocks, or nil
 }
 
 // InstructionSet returns the fastest implementation that this CPU and build support: "avx512", "avx2",

@@ -19,8 +19,10 @@ type Reducer struct {
 	acc Type // accumulator type
 
 	// Reduce uses pair or simd if it can.
-	pair kernel   // for two inputs; nil if it would round differently than acc
-	simd *simdSum // for any number of inputs; nil unless op is a sum with assembly for t and acc
+	pair       kernel          // for two inputs; nil if it would round differently than acc
+	pairBlocks asmKernel       // the part of pair for whole blocks, or nil
+	lastBlock  [blockSize]byte // see reduceShortPair
+	simd       *simdSum        // for any number of inputs; nil unless op is a sum with assembly for t and acc
 
 	// Otherwise it makes one pass over each input, a tile at a time.
 	widen   converter // t to acc; nil if they are equal
@@ -66,6 +68,7 @@ func (op Op) Reducer(t Type) (*Reducer, error) {
 	complexProduct := op.code == opProd && t.isComplex()
 	if acc == t || !complexProduct {
 		r.pair = fastest(variants).Kernel
+		r.pairBlocks = fastest(variants).blocks
 	}
 
 	sums := vectorSums(t.Component(), acc.Component())
@@ -95,9 +98,15 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	if r.finish == nil {
 		divisor = 0
 	}
-	if divisor == 0 && len(xs) == 2 && r.prefersPair(len(dst)) {
-		r.pair(dst, xs[0], xs[1]) // checks the lengths
-		return
+	if divisor == 0 && len(xs) == 2 {
+		if n := len(dst); r.pairBlocks != nil && n >= blockSize && n <= preempt.MaxBytes && len(xs[0]) == n && len(xs[1]) == n {
+			r.reduceShortPair(dst, xs[0], xs[1])
+			return
+		}
+		if r.prefersPair(len(dst)) {
+			r.pair(dst, xs[0], xs[1]) // checks the lengths
+			return
+		}
 	}
 
 	for _, x := range xs {
@@ -120,6 +129,22 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 			r.reduceTileWide(off, dst[off:end], divisor, xs)
 		}
 	}
+}
+
+// reduceShortPair does what r.pair does, for operands of the same length from blockSize to preempt.MaxBytes. The scalar loop for
+// a partial last block would take longer than all the rest of a short call. It therefore reduces the last blockSize bytes as one
+// more block, and does that first because dst may be an input.
+func (r *Reducer) reduceShortPair(dst, a, b []byte) {
+	whole := len(dst) &^ (blockSize - 1)
+	if whole == len(dst) {
+		r.pairBlocks(&dst[0], &a[0], &b[0], whole)
+		return
+	}
+
+	last := len(dst) - blockSize
+	r.pairBlocks(&r.lastBlock[0], &a[last], &b[last], blockSize)
+	r.pairBlocks(&dst[0], &a[0], &b[0], whole)
+	*(*[blockSize]byte)(dst[last:]) = r.lastBlock
 }
 
 // prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes. r.pair

@@ -14,25 +14,35 @@ import (
 // A Template holds the properties that many calls of a collective have in common, whatever their lengths. It
 // is immutable, so an entry of the log can point to it instead of copying it.
 type Template struct {
-	Fingerprint wire.Fingerprint // without the sequence number and the lengths
+	Fingerprint wire.Fingerprint           // without the sequence number and the lengths
+	Encoded     [wire.FingerprintSize]byte // Fingerprint as it travels
 	Algorithm   string
 	Plan        *observe.Plan
 }
 
 // A Collective describes a call, which may run many times.
 type Collective struct {
-	Template    *Template
-	Fingerprint wire.Fingerprint // without the sequence number
-	Hash        uint64           // of Fingerprint
-	WithinHost  bool
+	Template *Template
+	// Length and CountsHash are the fields Bytes and CountsHash of the call's fingerprint.
+	Length     uint64
+	CountsHash uint32
+	WithinHost bool
+	Hash       uint64 // of the fingerprint without the sequence number
 
 	Size       int // bytes that the engine works on; determines whether the call is timed
 	Bytes      int // as in observe.Operation
 	TallyBytes int // as in observe.Tally
 
-	// Sent and Received hold the elements of an AllToAllV by rank. Received is nil for other collectives.
-	Sent, Received []int
-	ElemSize       int
+	// SentEnds and ReceivedEnds hold the byte offsets at which the blocks of an AllToAllV end. ReceivedEnds is nil for other
+	// collectives.
+	SentEnds, ReceivedEnds []int
+}
+
+// PutFingerprint encodes the fingerprint of call, as the collective with the given sequence number, in b.
+func (call *Collective) PutFingerprint(b *[wire.FingerprintSize]byte, seq uint64) {
+	*b = call.Template.Encoded
+	wire.SetLengths(b[:], call.Length, call.CountsHash)
+	wire.SetSeq(b[:], seq)
 }
 
 // collectives is the part of a Log that describes the collectives. Only the goroutine that is running a
@@ -102,28 +112,10 @@ const (
 	sampleInterval = 251
 )
 
-// BeginPlain does what Begin would do for a call on the host, and reports true, if the call is not timed and its entry is
-// already as it needs it. That is usual for a small call in a loop. Otherwise it does nothing.
-func (l *Log) BeginPlain(call *Collective) bool {
-	c := &l.collectives
-	seq := c.edges/2 + 1 // only this goroutine writes edges, and no collective is running
-	if call.Size >= MinTimed && (!call.WithinHost || call.Size >= minTimedWithinHost) {
-		return false
-	}
-	if l.Observed() || trace.IsEnabled() || anyIdle.Load() || seq%sampleInterval == 0 || !c.entries[seq%entryCount].holds(call) {
-		return false
-	}
-
-	c.digest = c.digest*digestFactor + call.Hash
-	l.Tracer.seq = seq
-	lane.StoreRelease(&c.edges, 2*seq-1)
-	return true
-}
-
 // Begin marks call as running and returns its sequence number, starting at 1.
 func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq uint64) {
 	c := &l.collectives
-	seq = l.Begun() + 1
+	seq = state(c.edges).begun() + 1 // only this goroutine writes edges
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
 	c.entries[seq%entryCount].setCall(call)
@@ -154,7 +146,7 @@ func (l *Log) beginTimed(ctx context.Context, call *Collective, seq uint64) {
 	c.beginTiming(observe.Now())
 
 	if trace.IsEnabled() {
-		c.region = trace.StartRegion(ctx, "ringo."+CallName(&call.Fingerprint))
+		c.region = trace.StartRegion(ctx, "ringo."+CallName(&call.Template.Fingerprint))
 	}
 	if l.Observed() {
 		l.emit(ctx, observe.Event{Kind: observe.OperationStarted, Operation: c.operation(seq, false)})
@@ -247,7 +239,7 @@ func (l *Log) End(call *Collective, err error) {
 
 	switch {
 	case err != nil: // failed calls are not counted
-	case call.Received != nil:
+	case call.ReceivedEnds != nil:
 		l.countAllToAllV(call, running)
 	default:
 		sums := &l.counters.collectives[call.kind()][sizeClass(call.TallyBytes)]

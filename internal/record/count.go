@@ -83,10 +83,10 @@ func (l *Log) SetDimension(d observe.Dimension) {
 
 // kind returns the index of call in counters.collectives.
 func (call *Collective) kind() schedule.Collective {
-	if call.Fingerprint.Caller == wire.Barrier {
+	if call.Template.Fingerprint.Caller == wire.Barrier {
 		return 0
 	}
-	return schedule.Collective(call.Fingerprint.Collective)
+	return schedule.Collective(call.Template.Fingerprint.Collective)
 }
 
 func (call *Collective) tallyKey() tallyKey {
@@ -100,12 +100,12 @@ func (call *Collective) tallyKey() tallyKey {
 func (l *Log) countAllToAllV(call *Collective, running time.Duration) {
 	c := &l.counters.allToAllV
 	if l.counters.sent == nil {
-		l.counters.sent = make([]int64, len(call.Sent))
-		l.counters.received = make([]int64, len(call.Received))
+		l.counters.sent = make([]int64, len(call.SentEnds))
+		l.counters.received = make([]int64, len(call.ReceivedEnds))
 	}
-	for rank := range call.Sent {
-		l.counters.sent[rank] += int64(call.Sent[rank] * call.ElemSize)
-		l.counters.received[rank] += int64(call.Received[rank] * call.ElemSize)
+	for rank := range call.SentEnds {
+		l.counters.sent[rank] += int64(schedule.BlockLen(call.SentEnds, rank))
+		l.counters.received[rank] += int64(schedule.BlockLen(call.ReceivedEnds, rank))
 	}
 
 	c.pending.running += running

@@ -16,12 +16,12 @@ func TestCloseCompletesTheTallies(t *testing.T) {
 	const calls = 5001 // not a multiple of the stride
 
 	f := newFixture()
-	allReduce := wire.Fingerprint{Collective: uint8(schedule.AllReduce)}
+	allReduce := &Template{Fingerprint: wire.Fingerprint{Collective: uint8(schedule.AllReduce)}}
 	count := func() {
-		f.End(&Collective{Fingerprint: allReduce, TallyBytes: 8}, nil)
-		f.End(&Collective{Fingerprint: allReduce, TallyBytes: 1 << 20}, nil)
+		f.End(&Collective{Template: allReduce, TallyBytes: 8}, nil)
+		f.End(&Collective{Template: allReduce, TallyBytes: 1 << 20}, nil)
 		f.CountMessage(true, 2, 100, Mode{}, 0)
-		f.End(&Collective{Sent: []int{0, 1, 2}, Received: []int{0, 0, 3}, ElemSize: 4, TallyBytes: 12}, nil)
+		f.End(&Collective{SentEnds: []int{0, 4, 12}, ReceivedEnds: []int{0, 0, 12}, TallyBytes: 12}, nil)
 	}
 	assert.Zero(t, testing.AllocsPerRun(calls-1, count), "only the warm-up may allocate")
 	f.Close()

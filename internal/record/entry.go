@@ -37,19 +37,13 @@ type entry struct {
 	stallPeer, stallStart, stallEnd uint64
 }
 
-// holds reports whether e is an untimed run of call, as it often is in a loop. Only the writer of e may call it.
-func (e *entry) holds(call *Collective) bool {
-	return e.template.Load() == call.Template && e.start == 0 && e.bytes == uint64(call.Bytes) &&
-		e.length == call.Fingerprint.Bytes && e.countsHash == uint64(call.Fingerprint.CountsHash)
-}
-
-// setCall makes e an untimed run of call. It stores only the fields that change.
+// setCall makes e an untimed run of call. In a loop, e often holds such a run already.
 func (e *entry) setCall(call *Collective) {
 	if e.template.Load() != call.Template {
 		e.template.Store(call.Template)
 	}
-	store(&e.length, call.Fingerprint.Bytes)
-	store(&e.countsHash, uint64(call.Fingerprint.CountsHash))
+	store(&e.length, call.Length)
+	store(&e.countsHash, uint64(call.CountsHash))
 	store(&e.bytes, uint64(call.Bytes))
 	store(&e.start, 0)
 }

@@ -19,7 +19,7 @@ func (f *fixture) run(n int) {
 	for range n {
 		seq := f.Begun() + 1
 		call.Bytes = int(seq)
-		call.Fingerprint.Bytes = seq
+		call.Length = seq
 		f.Begin(context.Background(), &call, seq%3 == 0)
 		f.End(&call, nil)
 	}

@@ -1,7 +1,6 @@
 package buffers
 
 import (
-	"cmp"
 	"errors"
 	"sync/atomic"
 
@@ -76,8 +75,6 @@ type Binding struct {
 	dst, src operand
 	epoch    uint64 // Manager.epoch when it was bound
 	frees    uint64 // Heap.frees when it was bound
-	// latestView is a view that an earlier Bind has found, or nil. It is open as long as epoch and frees are current.
-	latestView *view
 	// hasEntry is set if an operand refers to an entry, which must stay open during a run.
 	hasEntry bool
 	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
@@ -110,15 +107,6 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.exposable = m.cfg.Local != nil && j.Size() >= lane.MinMappedChunk
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
-	// Small calls are the most sensitive to the cost of binding, and usually need no lookup under the lock.
-	if m.isStaged(b) && !j.OnDevice && m.current(b) {
-		if m.tryBind(b, &b.src, &j.Source, src) && m.tryBind(b, &b.dst, &j.Result, dst) {
-			b.hasEntry = b.src.view != nil || b.dst.view != nil
-			return nil
-		}
-		b.src.release()
-	}
-
 	m.mu.Lock()
 	err := m.resolve(b, dst, src)
 	m.mu.Unlock()
@@ -136,31 +124,6 @@ func (m *Manager) isStaged(b *Binding) bool {
 	return b.job.OnDevice || (b.job.Method.Protocol == job.Steps && !sharesRegistered)
 }
 
-// tryBind sets o, an unbound operand of b, and buffer, which is zero, to the host memory buf. That memory must be outside
-// the heap, or in the slab of b.latestView. That slab must never have had a buffer freed, because only Heap.mu
-// guards the list of freed bytes. Otherwise tryBind has no effect, and returns false. b must be current and staged.
-func (m *Manager) tryBind(b *Binding, o *operand, buffer *job.Buffer, buf mem.Memory) (ok bool) {
-	if buf.Len() == 0 {
-		return true
-	}
-
-	switch s, off := m.cfg.Heap.find(buf); {
-	case s == nil:
-		o.unregistered.M = buf
-		buffer.Region = &o.unregistered
-	case b.latestView.coversLive(s):
-		o.view = b.latestView
-		buffer.Region = o.view.region
-		buffer.Off = off
-	default:
-		return false
-	}
-
-	o.memory = buf
-	buffer.Host = buf.Bytes()
-	return true
-}
-
 // resolve sets the operands of b, which are unbound, and the buffers of its job. The caller holds m.mu.
 func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 	if err := m.sweepIfFreed(); err != nil {
@@ -168,7 +131,6 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 	}
 	b.epoch = m.epoch.Load()
 	b.frees = m.frees
-	b.latestView = nil
 
 	j := b.job
 	staged := m.isStaged(b)
@@ -186,7 +148,6 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 		j.Result, err = m.bindOperand(&b.dst, dst, staged)
 	}
 	b.hasEntry = b.src.entry() != nil || b.dst.entry() != nil
-	b.latestView = cmp.Or(b.src.view, b.dst.view)
 	return err
 }
 
@@ -289,8 +250,7 @@ func (m *Manager) begin(b *Binding) error {
 	return nil
 }
 
-// rebind resolves the buffers of b again, because its entries may be closed. On success, b is running. The
-// addresses do not change, so the job's script stays valid.
+// rebind resolves the buffers of b again, because its entries may be closed. On success, b is running.
 func (m *Manager) rebind(b *Binding) error {
 	m.leave(b)
 	dst, src := b.dst.memory, b.src.memory

@@ -87,6 +87,16 @@ func TestChangeBetweenValidAndBegin(t *testing.T) {
 	assert.False(t, f.Valid(b))
 }
 
+// A bufferUser runs an AllReduce on one buffer.
+type bufferUser struct{ buf mem.Memory }
+
+func (u *bufferUser) Uses(buf mem.Memory) string {
+	if mem.Overlap(u.buf, buf) {
+		return "allreduce"
+	}
+	return ""
+}
+
 // A collective can begin just after another group has asked whether the buffer is in use. The slab must then stay mapped.
 func TestFreeDuringCollective(t *testing.T) {
 	h := new(Heap)
@@ -97,8 +107,12 @@ func TestFreeDuringCollective(t *testing.T) {
 	b := f.bind(buf)
 	require.NoError(t, f.Begin(b))
 
+	user := &bufferUser{buf}
+	h.AddUser(user)
 	assert.ErrorIs(t, f.Free(buf), errs.ErrInvalid)
-	assert.ErrorIs(t, other.Free(buf), errs.ErrInvalid)
+	assert.ErrorContains(t, other.Free(buf), "in use by allreduce")
+	h.RemoveUser(user)
+
 	require.NoError(t, h.Free(buf))
 	require.NoError(t, f.sweep())
 	assert.False(t, slab.closed.Load())

@@ -42,6 +42,7 @@ type Heap struct {
 	frees atomic.Uint64           // number of buffers freed; invalidates cached bindings
 	slabs atomic.Pointer[[]*slab] // copy-on-write, so that find needs no lock
 	mu    sync.Mutex              // guards writes to slabs, and each slab's bookkeeping
+	users sync.Map                // its keys are of type User
 }
 
 // A slab is one allocation from which many buffers are carved, so that the thousands of tensors of a
@@ -73,7 +74,6 @@ type slab struct {
 	clean   int         // bytes from this offset on have never been used, and are zero
 	buffers map[int]int // length by offset
 	holds   []*Hold     // in no particular order
-	viewers []*Manager  // one element for each view
 }
 
 // extent is a range of bytes in a slab.
@@ -180,47 +180,53 @@ func (h *Heap) Free(m mem.Memory) error {
 // CheckLive returns an error if m is a part of the heap that has been freed.
 func (h *Heap) CheckLive(m mem.Memory) error {
 	if s, off := h.find(m); s != nil && m.Len() > 0 && s.hasFreed.Load() { // a short message cannot afford the lock
-		return h.checkAllocated(s, off, m.Len(), nil)
+		return h.checkAllocated(s, off, m.Len(), false)
 	}
 	return nil
 }
 
-// checkAllocated returns an error unless n bytes at off in s are allocated. If viewer is not nil, it also
-// adds a view of that Manager to s, under the same lock so that s cannot be retired in between.
-func (h *Heap) checkAllocated(s *slab, off, n int, viewer *Manager) error {
+// AreLive reports whether CheckLive accepts both buffers. Unless a buffer has ever been freed, it needs no lookup.
+func (h *Heap) AreLive(dst, src []byte) bool { return h.frees.Load() == 0 || h.areLive(dst, src) }
+
+func (h *Heap) areLive(dst, src []byte) bool {
+	return h.CheckLive(mem.Bytes(dst)) == nil && h.CheckLive(mem.Bytes(src)) == nil
+}
+
+// checkAllocated returns an error unless n bytes at off in s are allocated. If newView is set, it also counts a new view of s,
+// under the same lock so that s cannot be retired in between.
+func (h *Heap) checkAllocated(s *slab, off, n int, newView bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	if err := s.checkAllocated(off, n); err != nil {
 		return err
 	}
-	if viewer != nil {
+	if newView {
 		s.refs.Add(1)
-		s.viewers = append(s.viewers, viewer)
 	}
 	return nil
 }
 
-// removeView removes a view that checkAllocated has added, and unmaps s if nothing else refers to it.
-func (h *Heap) removeView(s *slab, viewer *Manager) error {
-	h.mu.Lock()
-	i := slices.Index(s.viewers, viewer)
-	s.viewers = slices.Delete(s.viewers, i, i+1)
-	h.mu.Unlock()
-
-	return s.unref()
+// A User runs operations on buffers without a Hold, which would be a measurable part of a small one. Manager.Free asks it instead.
+type User interface {
+	// Uses returns the name of an operation that uses a part of buf, or "".
+	Uses(buf mem.Memory) (name string)
 }
 
-// viewersOf returns the Managers that have a view of the slab that contains m.
-func (h *Heap) viewersOf(m mem.Memory) []*Manager {
-	s, _ := h.find(m)
-	if s == nil {
-		return nil
-	}
+// AddUser makes u a user of h until RemoveUser.
+func (h *Heap) AddUser(u User) { h.users.Store(u, nil) }
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Clone(s.viewers)
+// RemoveUser undoes AddUser.
+func (h *Heap) RemoveUser(u User) { h.users.Delete(u) }
+
+// askUsers returns an error if a User uses buf. The caller holds no lock.
+func (h *Heap) askUsers(buf mem.Memory) error {
+	for u := range h.users.Range {
+		if name := u.(User).Uses(buf); name != "" {
+			return errInUse(name)
+		}
+	}
+	return nil
 }
 
 // A Hold prevents buffers from being freed. It is a linked list with one element per buffer, so that a

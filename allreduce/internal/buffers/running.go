@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/mem"
 )
 
 // A runningSet holds the bindings that are between Begin and End and use an entry. Only the goroutine that runs
@@ -34,19 +33,10 @@ func (s *runningSet) remove(b *Binding) {
 
 // uses reports whether a binding refers to e.
 func (s *runningSet) uses(e *entry) bool {
-	return s.find(func(b *Binding) bool { return b.src.entry() == e || b.dst.entry() == e }) != nil
-}
-
-// overlapping returns a binding with a buffer that overlaps buf, or nil.
-func (s *runningSet) overlapping(buf mem.Memory) *Binding {
-	return s.find(func(b *Binding) bool { return mem.Overlap(b.src.memory, buf) || mem.Overlap(b.dst.memory, buf) })
-}
-
-func (s *runningSet) find(matches func(*Binding) bool) *Binding {
 	for i := range s.places {
-		if b := s.places[i].Load(); b != nil && matches(b) {
-			return b
+		if b := s.places[i].Load(); b != nil && (b.src.entry() == e || b.dst.entry() == e) {
+			return true
 		}
 	}
-	return nil
+	return false
 }

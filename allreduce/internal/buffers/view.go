@@ -30,11 +30,6 @@ type view struct {
 // stale reports whether the slab's pages were replaced after v registered them. v may be nil.
 func (v *view) stale() bool { return v != nil && v.revoked != v.slab.alloc.Revoked() }
 
-// coversLive reports whether v, which may be nil, is a usable view of s, and no buffer of s has been freed.
-func (v *view) coversLive(s *slab) bool {
-	return v != nil && v.slab == s && !s.hasFreed.Load() && !v.stale()
-}
-
 // obsolete reports whether no later operation can use v.
 func (v *view) obsolete() bool { return v.slab.retired.Load() || v.stale() }
 
@@ -44,7 +39,7 @@ func (m *Manager) closeView(v *view) error {
 	if v.shared != nil && v.shared != v.region {
 		err = errors.Join(err, v.shared.Close())
 	}
-	return errors.Join(err, m.cfg.Heap.removeView(v.slab, m))
+	return errors.Join(err, v.slab.unref())
 }
 
 // Alloc returns n > 0 zero bytes, aligned to a cache line. The memory is shared with the local ranks,
@@ -137,40 +132,19 @@ type privateAllocation struct{ *mem.Block }
 
 func (privateAllocation) Revoked() bool { return false }
 
-// Free is Heap.Free, but also fails if a running collective of any group uses buf. Such a collective therefore needs no
-// Hold. Free deregisters a slab that has become empty. It may be called after Close.
+// Free is Heap.Free, but first asks the users of the heap, and afterward deregisters a slab that has become empty. It may be
+// called after Close.
 func (m *Manager) Free(buf mem.Memory) error {
-	// Ask the other groups first, because no goroutine may hold the locks of two Managers.
-	for _, viewer := range m.cfg.Heap.viewersOf(buf) {
-		if viewer == m {
-			continue
-		}
-
-		viewer.mu.Lock()
-		err := viewer.checkUnused(buf)
-		viewer.mu.Unlock()
-		if err != nil {
-			return err
-		}
+	if err := m.cfg.Heap.askUsers(buf); err != nil {
+		return err
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.checkUnused(buf); err != nil {
-		return err
-	}
 	if err := m.cfg.Heap.Free(buf); err != nil {
 		return err
 	}
 	return m.sweepIfFreed()
-}
-
-// checkUnused returns an error if a running collective uses buf. The caller holds m.mu.
-func (m *Manager) checkUnused(buf mem.Memory) error {
-	if running := m.invalidate().overlapping(buf); running != nil {
-		return errInUse(running.job.Layout.Collective.String())
-	}
-	return nil
 }
 
 // viewOf returns the view of the slab that contains buf and the offset of buf in it, creating the view
@@ -182,11 +156,7 @@ func (m *Manager) viewOf(buf mem.Memory) (v *view, off int, err error) {
 	}
 
 	i := slices.IndexFunc(m.views, func(v *view) bool { return v.slab == s && !v.stale() })
-	var newViewer *Manager
-	if i < 0 {
-		newViewer = m
-	}
-	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), newViewer); err != nil {
+	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), i < 0); err != nil {
 		return nil, 0, err
 	}
 	if i >= 0 {

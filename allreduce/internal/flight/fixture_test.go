@@ -114,7 +114,7 @@ func (r *rank) abort(blamed int) {
 // barrier returns a collective with a source of the given size.
 func barrier(bytes int) *record.Collective {
 	f := wire.Fingerprint{Caller: wire.Barrier}
-	return &record.Collective{Template: &record.Template{Fingerprint: f}, Fingerprint: f, Size: bytes}
+	return &record.Collective{Template: &record.Template{Fingerprint: f}, Length: f.Bytes, Size: bytes}
 }
 
 // Only large collectives are always timed.

@@ -13,8 +13,8 @@ func beginCollective(m *Monitor, f wire.Fingerprint) {
 	if m.Ops.Begun() == 0 {
 		m.Ops.Open(observe.Group{}, record.NewLedger(observe.Now()), nil)
 	}
-	call := &record.Collective{Template: &record.Template{Fingerprint: f}, Fingerprint: f, Hash: f.Hash()}
+	call := &record.Collective{Template: &record.Template{Fingerprint: f}, Length: f.Bytes, CountsHash: f.CountsHash, Hash: f.Hash()}
 	m.Ops.Begin(context.Background(), call, false)
 }
 
-func endCollective(m *Monitor) { m.Ops.End(new(record.Collective), nil) }
+func endCollective(m *Monitor) { m.Ops.End(&record.Collective{Template: new(record.Template)}, nil) }

@@ -221,7 +221,7 @@ func (e *Engine) finishBlocking(ctx context.Context, t *Transfer) error {
 		t.operation.Expire()
 		e.poller.await(context.WithoutCancel(ctx), t)
 	}
-	return t.operation.Collect()
+	return t.operation.Err()
 }
 
 // Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or
@@ -276,7 +276,7 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 		return Status{}, false, nil
 	}
 	e.poller.await(context.Background(), t) // waits only if the group has to be aborted
-	err = t.operation.Collect()
+	err = t.operation.Err()
 	return t.status, err == nil, err
 }
 

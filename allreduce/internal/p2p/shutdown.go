@@ -100,7 +100,7 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	if completed := e.poller.await(ctx, t); !completed {
 		e.farewells.abandon(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
 	}
-	return t.operation.Collect()
+	return t.operation.Err()
 }
 
 // mayLackMessages reports whether p, which may be nil, has not confirmed that it has all messages to it.

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -37,17 +36,6 @@ func SameCounts(a, b []int) bool {
 	return b != nil && slices.Equal(a, b)
 }
 
-// fnvOffset is the initial hash of 64-bit FNV.
-const fnvOffset = 14695981039346656037
-
-func hashCounts(counts []int) uint64 {
-	h := uint64(fnvOffset)
-	for _, count := range counts {
-		h = wire.Mix(h, uint64(count))
-	}
-	return h
-}
-
 // fingerprint returns the description of c that the ranks compare, without the lengths. It must not include
 // anything that legitimately differs between them. p is the program for c.
 func (c *Call) fingerprint(p *program.Program) wire.Fingerprint {
@@ -63,21 +51,6 @@ func (c *Call) fingerprint(p *program.Program) wire.Fingerprint {
 		f.Ordered = !c.Op.Commutative()
 	}
 	return f
-}
-
-// setLengths adds the lengths to f, the fingerprint of c, whose layout is l. It uses only lengths that all
-// ranks know, and not that of a buffer that only the root has.
-func (c *Call) setLengths(f *wire.Fingerprint, l *schedule.Layout) {
-	f.Bytes = uint64(l.Count * l.Elem)
-
-	// CountsHash is nonzero exactly if there are counts.
-	switch {
-	case c.RecvCounts != nil: // compared pair by pair; see job.Job.PutFingerprint
-		f.CountsHash = 1
-	case c.Counts != nil:
-		f.Bytes = uint64(l.TotalLen())
-		f.CountsHash = uint32(hashCounts(c.Counts)) | 1
-	}
 }
 
 // invalidf returns an errs.ErrInvalid that names the collective.
@@ -100,9 +73,6 @@ func (p *Planner) Layout(l *schedule.Layout, c *Call) error {
 	return nil
 }
 
-// blockEnds is the memory for the slices of a layout.
-type blockEnds struct{ send, recv []int }
-
 // layout is Layout without the checks of the lengths and the operator.
 func (p *Planner) layout(l *schedule.Layout, c *Call, ends *blockEnds) error {
 	*l = schedule.Layout{}
@@ -121,7 +91,7 @@ func (p *Planner) layout(l *schedule.Layout, c *Call, ends *blockEnds) error {
 	// The counts, or else one of the buffers, determine the lengths that both buffers must have.
 	var err error
 	if c.Counts != nil {
-		err = c.setVariableCounts(l, ends)
+		err = p.setVariableCounts(l, c, ends)
 	} else {
 		err = c.setUniformCount(l)
 	}
@@ -180,10 +150,9 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantByt
 	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/elem, wantBytes/elem, reason)
 }
 
-// setUniformCount derives l.Count from src, or from dst if this rank has no source or receives only its own
-// block. checkLengths then checks the other buffer against it.
+// setUniformCount derives l.Count from one of the buffers. checkLengths then checks the other buffer against it.
 func (c *Call) setUniformCount(l *schedule.Layout) error {
-	if !l.HasSource(l.Rank) || l.Collective.ScattersBlocks() {
+	if c.Collective.IsSizedByResult(l.Rank, l.Root) {
 		l.Count = c.DstLen / l.Elem
 	} else {
 		l.Count = c.SrcLen / l.Elem
@@ -200,48 +169,19 @@ func (c *Call) setUniformCount(l *schedule.Layout) error {
 }
 
 // setVariableCounts sets the block boundaries of a variable-count collective.
-func (c *Call) setVariableCounts(l *schedule.Layout, ends *blockEnds) error {
+func (p *Planner) setVariableCounts(l *schedule.Layout, c *Call, ends *blockEnds) error {
 	if !c.Collective.HasBlocks() {
 		return c.invalidf("this collective takes no counts")
 	}
-	var err error
-	ends.send, err = c.appendBlockEnds(ends.send[:0], l, c.Counts)
-	l.BlockEnds = ends.send
-	if err != nil {
+	if err := p.setBlockEnds(ends, c); err != nil {
 		return err
-	}
-	if !c.Collective.HasPairBlocks() {
-		return nil
 	}
 
-	// In an AllToAllV, only the block that this rank sends to itself can be checked locally.
-	ends.recv, err = c.appendBlockEnds(ends.recv[:0], l, c.RecvCounts)
-	l.RecvBlockEnds = ends.recv
-	if err != nil {
-		return err
-	}
-	if send, recv := c.Counts[l.Rank], c.RecvCounts[l.Rank]; send != recv {
-		return c.invalidf("this rank sends %d elements to itself but expects %d", send, recv)
+	l.BlockEnds = ends.send
+	if c.Collective.HasPairBlocks() {
+		l.RecvBlockEnds = ends.recv
 	}
 	return nil
-}
-
-// appendBlockEnds validates counts and appends the byte offsets at which the blocks end.
-func (c *Call) appendBlockEnds(ends []int, l *schedule.Layout, counts []int) ([]int, error) {
-	if len(counts) != l.Ranks {
-		return nil, c.invalidf("got %d counts, want %d (one per rank)", len(counts), l.Ranks)
-	}
-
-	total := 0 // elements
-	limit := math.MaxInt / l.Elem
-	for rank, count := range counts {
-		if count < 0 || count > limit-total {
-			return nil, c.invalidf("count for rank %d of the group is %d, want 0 to %d", rank, count, limit-total)
-		}
-		total += count
-		ends = append(ends, total*l.Elem)
-	}
-	return ends, nil
 }
 
 // CheckOverlap returns an error if dst and src overlap other than in the collective's in-place form.

@@ -3,7 +3,9 @@ package planner
 import (
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -39,24 +41,36 @@ func (t *template) describePlan() *observe.Plan {
 	}
 }
 
-// describe sets compiled.Entry, except for its hash, from the call, its job and its template t.
-func (compiled *CompiledCall) describe(t *template) {
-	c := &compiled.Call
-	j := &compiled.Job
-	e := &compiled.Entry
-
+// describe sets e to the description of c, whose template is t and whose lengths are l.
+func (t *template) describe(e *record.Collective, c *Call, l *lengths) {
 	e.Template = &t.Template
-	e.Fingerprint = t.Fingerprint
-	c.setLengths(&e.Fingerprint, &j.Layout)
-	e.WithinHost = j.Method.WithinHost
-	e.Sent = c.Counts
-	e.Received = c.RecvCounts
-	e.ElemSize = j.Layout.Elem
-
-	e.Size = j.Size()
-	e.Bytes = max(j.SourceLen, j.ResultLen)
+	e.WithinHost = t.withinHost
+	e.Bytes = max(l.source, l.result)
 	e.TallyBytes = e.Bytes
-	if c.Collective.Rooted() && c.Collective.HasBlocks() { // only the root has all blocks
-		e.TallyBytes = j.Layout.TotalLen()
+	if c.Collective.Rooted() { // only the root may have all blocks
+		e.TallyBytes = l.total
 	}
+
+	e.Size = l.total
+	if c.Collective.GathersBlocks() {
+		e.Size = l.longest
+	}
+
+	// The fingerprint has only lengths that all ranks know. Its CountsHash is nonzero exactly if there are counts.
+	e.ReceivedEnds = nil
+	switch {
+	case c.RecvCounts != nil: // compared pair by pair; see job.Job.PutFingerprint
+		e.Length = 0
+		e.CountsHash = 1
+		e.Size = e.Bytes
+		e.SentEnds = l.ends
+		e.ReceivedEnds = l.recvEnds
+	case c.Counts != nil:
+		e.Length = uint64(l.total)
+		e.CountsHash = uint32(hashCounts(c.Counts)) | 1
+	default:
+		e.Length = uint64(l.longest)
+		e.CountsHash = 0
+	}
+	e.Hash = wire.HashLengths(t.hash, e.Length, e.CountsHash)
 }

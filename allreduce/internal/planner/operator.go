@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -32,10 +31,6 @@ func isExact(op reduce.Op, typ reduce.Type) bool {
 // maxUnquantized is the size in bytes of the largest result that is not worth quantizing. It fits in one packet
 // either way, and is probably a loss or another statistic. reduce.Op.Quantized documents it.
 const maxUnquantized = 1 << 10
-
-// hasShortResults reports whether no result of a reduction has more than maxUnquantized bytes. l has a single chunk, or
-// one per block.
-func hasShortResults(l *schedule.Layout) bool { return l.MaxChunkLen() <= maxUnquantized }
 
 // wireType returns the type in which the calls with the given key send partial results.
 func (p *Planner) wireType(key *templateKey) reduce.Type {

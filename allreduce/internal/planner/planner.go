@@ -40,7 +40,7 @@ type Config struct {
 	// Protocols chooses the protocol of each call.
 	Protocols pipeline.Selector
 	// Check compares a peer's fingerprint with this rank's.
-	Check func(peer int, own, theirs []byte) error
+	Check job.CheckFunc
 }
 
 // A Planner compiles the calls of one rank. It is safe for concurrent use.
@@ -52,7 +52,8 @@ type Config struct {
 //	templates  the algorithm and the reducer    the size class instead of the lengths (templateKey)
 //	programs   this rank's compiled steps       the collective, algorithm and root (programKey)
 type Planner struct {
-	cfg Config
+	cfg        Config
+	hasScripts bool // see pipeline.Selector.HasScripts
 
 	// recent holds some of the templates, by templateKey.hash, so that most calls need neither a lock nor a map.
 	recent [256]atomic.Pointer[template]
@@ -74,8 +75,7 @@ type CompiledCall struct {
 	// Entry describes the call to the log.
 	Entry record.Collective
 
-	counts, recvCounts []int // the memory for those of Call
-	blockEnds          blockEnds
+	memory callMemory
 }
 
 // New returns a Planner with empty caches.
@@ -83,9 +83,10 @@ func New(cfg Config) *Planner {
 	cfg.Hosts = tuner.SortHosts(cfg.Hosts, cfg.RingOrder)
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
 	return &Planner{
-		cfg:       cfg,
-		templates: map[templateKey]*template{},
-		programs:  map[programKey]*program.Program{},
+		cfg:        cfg,
+		hasScripts: cfg.Protocols.HasScripts(),
+		templates:  map[templateKey]*template{},
+		programs:   map[programKey]*program.Program{},
 	}
 }
 
@@ -95,18 +96,16 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	c := &compiled.Call
 	j := &compiled.Job
 	compiled.Choice = nil
-	if err := p.layout(&j.Layout, c, &compiled.blockEnds); err != nil {
+	if err := p.layout(&j.Layout, c, &compiled.memory.ends); err != nil {
 		return err
 	}
-	t, err := p.template(c, &j.Layout)
+	lengths := lengthsOf(&j.Layout)
+	t, err := p.template(c, &lengths)
 	if err != nil {
 		return err
 	}
 
-	if c.Counts != nil { // the caller may change them after the call
-		c.Counts = copyCounts(&compiled.counts, c.Counts)
-		c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
-	}
+	compiled.memory.keepCounts(c)
 
 	j.Program = t.program
 	j.Reducer = t.reducer
@@ -124,19 +123,28 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 
 	compiled.Choice = &t.choice
 	j.Method = p.cfg.Protocols.Select(j)
-	compiled.describe(t)
-	f := &compiled.Entry.Fingerprint
-	j.Fingerprint = t.encoded
-	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
-	j.Hash = wire.HashLengths(t.hash, f.Bytes, f.CountsHash)
-	compiled.Entry.Hash = j.Hash
+	t.describe(&compiled.Entry, c, &lengths)
+	compiled.Entry.PutFingerprint(&j.Fingerprint, 0)
+	j.Hash = compiled.Entry.Hash
 	return nil
 }
 
-// copyCounts returns a copy of counts in *storage, or nil if counts is nil. Valid counts are never empty.
+// callMemory is the memory for the slices of a compiled call.
+type callMemory struct {
+	counts, recvCounts []int
+	ends               blockEnds
+}
+
+// keepCounts replaces the counts of c with copies in m, because the caller may change them after the call.
+func (m *callMemory) keepCounts(c *Call) {
+	c.Counts = copyCounts(&m.counts, c.Counts)
+	c.RecvCounts = copyCounts(&m.recvCounts, c.RecvCounts)
+}
+
+// copyCounts returns a copy of counts in *storage, or counts itself if that has no elements.
 func copyCounts(storage *[]int, counts []int) []int {
-	if counts == nil {
-		return nil
+	if len(counts) == 0 {
+		return counts
 	}
 	*storage = append((*storage)[:0], counts...)
 	return *storage
@@ -151,9 +159,12 @@ type template struct {
 	reducer *reduce.Reducer
 	wire    *job.Wire // without a factor
 
+	withinHost bool           // see job.Method
+	callsUser  bool           // the operator is user-defined
+	role       *pipeline.Role // nil unless the short calls run as scripts
+
 	record.Template
-	encoded [wire.FingerprintSize]byte // its fingerprint
-	hash    uint64                     // of its fingerprint
+	hash uint64 // of its fingerprint
 }
 
 // templateKey identifies the calls that share an algorithm and a reducer.
@@ -163,10 +174,10 @@ type templateKey struct {
 	root       int
 	collective schedule.Collective
 	prescaled  bool
-	uneven     bool      // the call has counts
-	short      bool      // see hasShortResults
-	op         reduce.Op // unscaled
+	uneven     bool // the call has counts
+	short      bool // no block has more than maxUnquantized bytes
 	caller     wire.Caller
+	op         reduce.Op // unscaled
 }
 
 // hash covers the fields of k that are cheap to hash.
@@ -179,22 +190,29 @@ func (k *templateKey) hash() uint8 {
 // maxTemplates limits the cached templates, which hold little but references.
 const maxTemplates = 1024
 
-// template returns the template for c, whose layout is l.
-func (p *Planner) template(c *Call, l *schedule.Layout) (*template, error) {
-	key := templateKey{
-		typ:        c.Type,
-		root:       l.Root,
-		collective: c.Collective,
-		uneven:     c.Counts != nil,
-		short:      c.Collective.Reduces() && hasShortResults(l),
-		op:         c.Op.Unscaled(),
-		caller:     c.Caller,
+// template returns the template for c, whose lengths are l.
+func (p *Planner) template(c *Call, l *lengths) (*template, error) {
+	root := 0
+	if c.Collective.Rooted() {
+		root = c.Root
 	}
-	_, key.prescaled = c.Op.Factor()
+	bytes := 0
 	if c.RecvCounts == nil { // the total of an AllToAllV differs between ranks
-		key.bytes = tuner.SizeClass(l.TotalLen())
+		bytes = tuner.SizeClass(l.total)
 	}
+	_, prescaled := c.Op.Factor()
 
+	key := templateKey{
+		bytes:      bytes,
+		typ:        c.Type,
+		root:       root,
+		collective: c.Collective,
+		prescaled:  prescaled,
+		uneven:     c.Counts != nil,
+		short:      l.longest <= maxUnquantized,
+		caller:     c.Caller,
+		op:         c.Op.Unscaled(),
+	}
 	recent := &p.recent[key.hash()]
 	if t := recent.Load(); t != nil && t.key == key {
 		return t, nil
@@ -248,10 +266,14 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 		}
 	}
 
+	t.withinHost = p.cfg.Protocols.RunsDirect(t.program, t.wire)
+	t.callsUser = IsUserOp(c.Op)
+	t.role = p.cfg.Protocols.RoleFor(t.program, t.reducer, t.wire, p.cfg.Check)
+
 	t.Algorithm = choice.Algorithm
 	t.Plan = t.describePlan()
 	t.Fingerprint = c.fingerprint(t.program)
-	t.Fingerprint.Put(t.encoded[:])
+	t.Fingerprint.Put(t.Encoded[:])
 	t.hash = t.Fingerprint.Hash()
 	return t, nil
 }

@@ -122,7 +122,7 @@ func TestFingerprints(t *testing.T) {
 	for i, c := range calls {
 		compiled := mustCompile(t, p, c)
 		for k, other := range results {
-			assert.NotEqual(t, other.Entry.Fingerprint, compiled.Entry.Fingerprint, "calls %d and %d", k, i)
+			assert.NotEqual(t, fingerprintOf(other), fingerprintOf(compiled), "calls %d and %d", k, i)
 			assert.NotEqual(t, other.Job.Hash, compiled.Job.Hash, "calls %d and %d", k, i)
 		}
 		results = append(results, compiled)
@@ -137,7 +137,7 @@ func TestFingerprints(t *testing.T) {
 
 		decoded, err := wire.ParseFingerprint(reused.Job.Fingerprint[:])
 		require.NoError(t, err)
-		assert.Equal(t, results[i].Entry.Fingerprint, decoded, "call %d", i)
+		assert.Equal(t, fingerprintOf(results[i]), decoded, "call %d", i)
 	}
 	assert.Same(t, results[base].Job.Program, results[shorter].Job.Program, "programs do not depend on the size")
 }
@@ -267,7 +267,7 @@ func checkAgreement(t *testing.T, planners []*Planner, callOf func(rank int) Cal
 	for rank, p := range planners {
 		compiled := mustCompile(t, p, callOf(rank))
 		require.Equal(t, first.Choice, compiled.Choice, name)
-		require.Equal(t, first.Entry.Fingerprint, compiled.Entry.Fingerprint, name)
+		require.Equal(t, fingerprintOf(first), fingerprintOf(compiled), name)
 		require.Equal(t, first.Job.Method, compiled.Job.Method, name)
 		combined.Steps[rank] = compiled.Job.Program.Schedule.Steps(rank)
 	}
@@ -346,4 +346,12 @@ func checkUplinkTraffic(t *testing.T, p *Planner, racks []int) {
 			}
 		}
 	}
+}
+
+// fingerprintOf returns the fingerprint that the log has for c.
+func fingerprintOf(c *CompiledCall) wire.Fingerprint {
+	f := c.Entry.Template.Fingerprint
+	f.Bytes = c.Entry.Length
+	f.CountsHash = c.Entry.CountsHash
+	return f
 }

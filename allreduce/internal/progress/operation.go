@@ -12,11 +12,11 @@ import (
 
 // An Operation is the state of one run of a request. It must not be copied.
 //
-//	      Tracker.Begin              Finish               Collect
-//	new ----------------> running ----------> complete -----------> collected
-//	                       ^    |                                       |
-//	                       |    +-- the context ends: Owner.Expire      |
-//	                       +---------------- Tracker.Begin -------------+
+//	      Tracker.Begin              Finish
+//	new ----------------> running ----------> complete
+//	                       ^    |                  |
+//	                       |    +-- Owner.Expire   |
+//	                       +---- Tracker.Begin ----+
 //
 // Unless a method says otherwise, its caller holds the lock of the Tracker.
 type Operation struct {
@@ -29,10 +29,8 @@ type Operation struct {
 	owner     Owner
 	resources Resources
 
-	err       error // constant once complete is set
-	complete  atomic.Bool
-	reusable  bool // it is a run of a persistent request
-	collected atomic.Bool
+	err      error // constant once complete is set
+	complete atomic.Bool
 
 	// The channels are created on demand.
 	done   chan struct{} // closed on completion
@@ -64,7 +62,9 @@ func (o *Operation) Context() context.Context { return o.ctx }
 // Finish completes o with err, which may be nil. Its buffers must no longer be accessed.
 func (o *Operation) Finish(err error) {
 	o.tracker.unwatch(o)
-	o.tracker.heap.Recycle(o.resources.Hold)
+	if hold := o.resources.Hold; hold != nil {
+		o.tracker.heap.Recycle(hold)
+	}
 	if o.resources.Runs != nil {
 		o.resources.Runs.Add(-1)
 	}
@@ -111,18 +111,8 @@ func (o *Operation) Overdue() bool {
 // Complete reports whether o has finished. It needs no lock.
 func (o *Operation) Complete() bool { return o.complete.Load() }
 
-// Collect returns the error of a complete operation, and allows its reuse. It needs no lock.
-func (o *Operation) Collect() error {
-	err := o.err
-	if o.reusable {
-		o.collected.Store(true)
-	}
-	return err
-}
-
-// Reuse reports whether o, a run of a persistent request, has been collected, so that the caller may begin o
-// again. It returns true only once for each collected run. It needs no lock.
-func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
+// Err returns the error of a complete operation. It needs no lock.
+func (o *Operation) Err() error { return o.err }
 
 // Done returns a channel that is closed when o has finished.
 //

@@ -54,14 +54,13 @@ func (t *Tracker) Init(heap *buffers.Heap, set *Set, scheduler Scheduler) {
 	set.add(t)
 }
 
-// Begin starts a run of o, which is new or has been collected. o owns r from now on.
+// Begin starts a run of o, which is new or complete. o owns r from now on.
 func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resources) {
 	o.GaveUp = 0
 	o.tracker = t
 	o.ctx = ctx
 	o.owner = owner
 	o.resources = r
-	o.reusable = r.Runs != nil
 	o.done = nil
 	o.complete.Store(false)
 

@@ -43,26 +43,18 @@ type Job struct {
 	Fingerprint [FingerprintSize]byte
 	// Hash is a hash of Fingerprint without the sequence number. Local ranks compare it instead.
 	Hash uint64
-	// Check, if non-nil, compares the fingerprint received from peer with the expected one.
-	Check func(peer int, want, got []byte) error
-
-	// Script is for the engine, and nil until it has run j as a short job.
-	Script Script
+	// Check may be nil.
+	Check CheckFunc
 
 	spareWire *Wire // see SetWire
 }
 
-// A Script is what the engine has derived from a job's program, lengths and buffers. Prepare, CopyFrom and
-// ClearBuffers release it.
-type Script interface {
-	// Release drops what depends on the lengths and the buffers.
-	Release()
-}
+// A CheckFunc compares the fingerprint received from peer with the expected one.
+type CheckFunc func(peer int, want, got []byte) error
 
 // Prepare computes j.Prepared from the program and Layout. It reuses the memory from an earlier call, so that a
 // new length allocates nothing.
 func (j *Job) Prepare() {
-	j.releaseScript()
 	if j.Wire != nil {
 		if j.Quantizes() {
 			j.Layout.Grain = reduce.BlockElements
@@ -101,14 +93,6 @@ func (j *Job) Derive(parent *Job, p *program.Program, layout schedule.Layout) {
 	j.Prepare()
 }
 
-// CopyFrom makes j a shallow copy of other. j keeps its own Script, because a script refers to the buffers of its job.
-func (j *Job) CopyFrom(other *Job) {
-	j.releaseScript()
-	script := j.Script
-	*j = *other
-	j.Script = script
-}
-
 // SetWire sets j.Wire to a copy of w, which may be nil, for j's program. Prepare modifies that copy.
 func (j *Job) SetWire(w *Wire) {
 	if w == nil {
@@ -129,17 +113,10 @@ func (j *Job) SetWire(w *Wire) {
 
 // ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
-	j.releaseScript()
 	j.Source = Buffer{}
 	j.Result = Buffer{}
 	j.WaitEvent = nil
 	j.DoneEvent = nil
-}
-
-func (j *Job) releaseScript() {
-	if j.Script != nil {
-		j.Script.Release()
-	}
 }
 
 // SetSeq sets the sequence number of the call, in Seq and in the fingerprint.
@@ -154,18 +131,6 @@ func (j *Job) Rank() int { return j.Program.Rank }
 // InPlace reports whether the source and the result are the same host memory.
 func (j *Job) InPlace() bool {
 	return j.SourceLen == j.ResultLen && mem.Bytes(j.Source.Host).Address() == mem.Bytes(j.Result.Host).Address()
-}
-
-// SourceChunk returns the chunk with the given index in j.Chunks, in the source, which must be on the host.
-func (j *Job) SourceChunk(index int32) []byte {
-	chunk := &j.Chunks[index]
-	return j.Source.Host[chunk.Source : chunk.Source+chunk.Len]
-}
-
-// ResultChunk is like SourceChunk for the result.
-func (j *Job) ResultChunk(index int32) []byte {
-	chunk := &j.Chunks[index]
-	return j.Result.Host[chunk.Result : chunk.Result+chunk.Len]
 }
 
 // Size returns the size in bytes of the largest source, or of this rank's larger buffer if it cannot know that.

@@ -44,7 +44,7 @@ func (b *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 		return nil, err
 	}
 
-	b.job.CopyFrom(j)
+	b.job = *j
 	staged := &b.job
 	staged.Source = whole.From(sourceOff)
 	staged.Result = whole.From(resultOff)

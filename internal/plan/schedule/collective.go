@@ -162,3 +162,12 @@ func (c Collective) ReplicatesReduction() bool {
 
 // ReducesBlocks reports whether each rank receives one block of a reduction, as in ReduceScatter.
 func (c Collective) ReducesBlocks() bool { return c.Reduces() && c.HasBlocks() }
+
+// IsSizedByResult reports whether the result of rank, instead of its source, shows the length of a block or of the whole array.
+// That is so if the rank has no source, or receives only its own block.
+func (c Collective) IsSizedByResult(rank, root int) bool {
+	return c.ScattersBlocks() || (c.traits().source == atRoot && rank != root)
+}
+
+// GathersBlocks reports whether each rank's source is only its own block.
+func (c Collective) GathersBlocks() bool { return c.traits().source == ownChunk }

@@ -58,7 +58,7 @@ func (l *Layout) rescaled(ends []int, elem int) []int {
 	scaled := slices.Clone(ends)
 	end := 0
 	for i := range ends {
-		end += l.grains(blockLen(ends, i)/l.Elem) * elem
+		end += l.grains(BlockLen(ends, i)/l.Elem) * elem
 		scaled[i] = end
 	}
 	return scaled
@@ -180,19 +180,19 @@ func (l *Layout) wholeLen(c int) int {
 	case l.BlockEnds == nil:
 		return l.Count * l.Elem
 	case !l.Collective.HasPairBlocks():
-		return blockLen(l.BlockEnds, c)
+		return BlockLen(l.BlockEnds, c)
 	}
 
 	// Rank knows only the sizes of the blocks that it sends or receives.
 	from, to := c/l.Ranks, c%l.Ranks
 	if from == l.Rank {
-		return blockLen(l.BlockEnds, to)
+		return BlockLen(l.BlockEnds, to)
 	}
-	return blockLen(l.RecvBlockEnds, from)
+	return BlockLen(l.RecvBlockEnds, from)
 }
 
-// blockLen returns the size of block i, given the end offsets of all blocks.
-func blockLen(ends []int, i int) int {
+// BlockLen returns the size of block i, given the end offsets of all blocks.
+func BlockLen(ends []int, i int) int {
 	if i == 0 {
 		return ends[0]
 	}
@@ -267,7 +267,7 @@ func (l *Layout) length(s chunkSet, rank int) int {
 		}
 		return l.Ranks * l.Count * l.Elem
 	case s == ownChunk:
-		return blockLen(l.BlockEnds, rank)
+		return BlockLen(l.BlockEnds, rank)
 	case s == inbound && l.IsAllToAllV():
 		return l.RecvBlockEnds[len(l.RecvBlockEnds)-1]
 	}
@@ -280,14 +280,25 @@ func (l *Layout) MaxChunkLen() int {
 		return l.wholeLen(0)
 	}
 
-	longest := 0
-	for i := range l.BlockEnds {
-		longest = max(longest, blockLen(l.BlockEnds, i))
-	}
-	for i := range l.RecvBlockEnds {
-		longest = max(longest, blockLen(l.RecvBlockEnds, i))
+	return max(LongestBlock(l.BlockEnds), LongestBlock(l.RecvBlockEnds))
+}
+
+// LongestBlock returns the length of the longest of the blocks that end at the given offsets.
+func LongestBlock(ends []int) (longest int) {
+	start := 0
+	for _, end := range ends {
+		longest = max(longest, end-start)
+		start = end
 	}
 	return longest
+}
+
+// ResultBlockEnds returns the equivalent of BlockEnds for a result that has a block for each rank.
+func (l *Layout) ResultBlockEnds() []int {
+	if l.IsAllToAllV() {
+		return l.RecvBlockEnds
+	}
+	return l.BlockEnds
 }
 
 // TotalLen returns the total size of all chunks or, for AllToAll, of those that one rank sends.

@@ -27,12 +27,21 @@ func copyLong(dst, src []byte) int {
 	if !hasFastStrings || !suitsString(addressOf(dst), addressOf(src), uintptr(n)) {
 		return preempt.Copy(dst, src)
 	}
-
-	for start := 0; start < n; start += preempt.MaxBytes {
-		preempt.Point()
-		copyString(dst[start:], src[start:min(start+preempt.MaxBytes, n)])
+	if n > preempt.MaxBytes {
+		return copyInParts(dst[:n], src[:n])
 	}
+
+	copyString(dst, src[:n])
 	return n
+}
+
+// copyInParts implements copyLong for buffers that take too long for one string instruction. The runtime can preempt it at each
+// call of copyLong.
+func copyInParts(dst, src []byte) int {
+	for start := 0; start < len(src); start += preempt.MaxBytes {
+		copyLong(dst[start:], src[start:min(start+preempt.MaxBytes, len(src))])
+	}
+	return len(src)
 }
 
 // suitsString reports whether the string instruction is correct and fast for n bytes at these addresses.

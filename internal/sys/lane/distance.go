@@ -47,14 +47,8 @@ type distance struct {
 // isFar returns the current estimate.
 func (d *distance) isFar() bool { return d.votes > maxVotes/2 }
 
-// update accounts for n bytes, and takes a sample if one is due. counter is the reader's, and *latest is the value
-// that this CPU last read from it.
-func (d *distance) update(c *clock, counter, latest *uint64, n int) {
-	d.untilSample -= n
-	if d.untilSample > 0 {
-		return
-	}
-
+// sample updates the estimate. counter is the reader's, and *latest is the value that this CPU last read from it.
+func (d *distance) sample(c *clock, counter, latest *uint64) {
 	// The time means something only if the reader has written the counter since this CPU last read it. Otherwise
 	// the load hits this CPU's own cache.
 	consumed, ticks := c.load(counter)

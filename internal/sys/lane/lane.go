@@ -119,7 +119,9 @@ func (l *Lane) SendStaged(label uint64, note []byte) {
 		state |= exchangeable
 	}
 	s := l.out.at(l.sent)
-	copy(s.data[:MaxNote], note)
+	if len(note) > 0 {
+		copy(s.data[:MaxNote], note)
+	}
 	s.setBlockRef(b.id, b.length)
 	l.publish(s, label, state)
 
@@ -248,11 +250,15 @@ func (l *Lane) exchange() {
 // number of bytes that the caller is about to send. IsFar adds them up, and measures again after every
 // sampleInterval bytes.
 func (l *Lane) IsFar(n int) bool {
-	p := l.pool
-	if p.clock == nil || p.crowded {
-		return false
+	l.distance.untilSample -= n
+	if l.distance.untilSample <= 0 {
+		l.sampleDistance()
 	}
+	return l.distance.isFar() && !l.pool.crowded
+}
 
-	l.distance.update(p.clock, l.peerConsumed, &l.acknowledged, n)
-	return l.distance.isFar()
+func (l *Lane) sampleDistance() {
+	if p := l.pool; p.clock != nil && !p.crowded {
+		l.distance.sample(p.clock, l.peerConsumed, &l.acknowledged)
+	}
 }

@@ -175,6 +175,8 @@ func (l *Lane) stage(header, data []byte, readers int) bool {
 		whole := len(data) &^ (CacheLine - 1)
 		copy(dst[whole:], data[whole:])
 		copyLines(dst, data[:whole])
+	} else if len(header) == 0 {
+		Copy(dst, data)
 	} else {
 		Copy(dst[copy(dst, header):], data)
 	}
@@ -300,10 +302,9 @@ func (p *Pool) exists(id blockID) bool {
 // bytes returns the first n bytes of a block, or nil if there are no such bytes.
 func (p *Pool) bytes(id blockID, n int) []byte {
 	c := &p.classes[id.class()]
-	if !p.exists(id) || uint(n) > uint(c.size) {
+	home, index := id.home(), id.index()
+	if home >= len(p.memory) || index >= c.count || uint(n) > uint(c.size) {
 		return nil
 	}
-
-	start := c.offset + id.index()*c.stride
-	return p.memory[id.home()][start : start+n]
+	return p.memory[home][c.offset+index*c.stride:][:n]
 }

@@ -8,7 +8,7 @@ package lane
 //go:noescape
 func poll(word *uint64, least uint64, rest []byte, attempts int) bool
 
-// fill copies data to s.data[offset:], and then stores label and state. It prefetches later for writing.
+// fill copies data to s.data[offset:], and then stores label and state. It prefetches as much of later for writing.
 //
 // The reader is polling the first cache line of s. fill therefore copies from the end, and so writes that line last and all
 // at once. Otherwise the reader would take the line away between the stores.

@@ -81,9 +81,18 @@ publish:
 	MOVQ state+48(FP), CX
 	MOVQ AX, Slot_Label(BX)
 	MOVQ CX, Slot_state(BX)
+
+	// The later slot will probably get a message of the same length.
 	MOVQ later+56(FP), AX
-	BYTE $0x0F; BYTE $0x0D; BYTE $0x08             // PREFETCHW (AX)
-	BYTE $0x0F; BYTE $0x0D; BYTE $0x48; BYTE $0x40 // PREFETCHW 64(AX)
+	MOVQ data_len+24(FP), CX
+	ADDQ offset+8(FP), CX
+	LEAQ Slot_data(AX)(CX*1), CX
+
+claim:
+	BYTE $0x0F; BYTE $0x0D; BYTE $0x08 // PREFETCHW (AX)
+	ADDQ $64, AX
+	CMPQ AX, CX
+	JCS  claim
 	RET
 
 below32:

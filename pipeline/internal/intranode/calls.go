@@ -22,9 +22,9 @@ type Call struct {
 // calls holds the state of this rank's operations.
 type calls struct {
 	latest   Call
-	history  *history                               // of this rank, in its segment
-	progress *uint64                                // likewise; see progressOffset
-	check    func(peer int, want, got []byte) error // of the latest job
+	history  *history      // of this rank, in its segment
+	progress *uint64       // likewise; see progressOffset
+	check    job.CheckFunc // of the latest operation
 }
 
 // digestFactor must be odd. Repeated multiplication by an even factor would shift the hashes of old calls out
@@ -34,16 +34,25 @@ const digestFactor = 0x9e3779b97f4a7c15
 // Enter begins an operation for j. All local ranks must enter the same operations in the same order, even those
 // in which they have nothing to send or receive. An operation may begin before the earlier ones have ended.
 func (n *Node) Enter(j *job.Job) Call {
-	n.calls.check = j.Check
+	*n.nextFingerprint() = j.Fingerprint
+	return n.enter(j.Hash, j.Check)
+}
+
+// nextFingerprint returns the place for the fingerprint of the next operation, which must be set before enter.
+func (n *Node) nextFingerprint() *[job.FingerprintSize]byte {
+	return n.calls.history.fingerprint(n.calls.latest.number + 1)
+}
+
+// enter begins an operation whose fingerprint has the given hash.
+func (n *Node) enter(hash uint64, check job.CheckFunc) Call {
+	n.calls.check = check
 	n.waiter.unannounced = true
 
 	previous := n.calls.latest
-	c := Call{number: previous.number + 1, digest: previous.digest*digestFactor + j.Hash}
+	c := Call{number: previous.number + 1, digest: previous.digest*digestFactor + hash}
 	n.calls.latest = c
 
-	h := n.calls.history
-	*h.fingerprint(c.number) = j.Fingerprint
-	lane.StoreRelease(h.digest(c.number), c.digest)
+	lane.StoreRelease(n.calls.history.digest(c.number), c.digest)
 	lane.StoreRelease(n.calls.progress, 2*c.number)
 	return c
 }

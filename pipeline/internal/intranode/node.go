@@ -43,7 +43,11 @@ type Node struct {
 	own       segment
 	pool      *lane.Pool
 	maxPiece  int
-	scaled    []byte // see Script.scale; nil until first used
+
+	// These fields serve the scripts.
+	operands  [program.MaxLocalRanks][]byte // of the oldest one's reduction
+	scaled    []byte                        // see Script.scale; nil until first used
+	latestJob jobRole                       // see RunJob
 
 	calls   calls
 	waiter  waiter

@@ -24,6 +24,8 @@ const releaseTimeout = 300 * time.Millisecond
 // replaces the pages that peers may write, so that this process no longer sees their writes. The peer may still
 // read, but its next CheckLender fails, so it does not use that data.
 func (n *Node) Revoke() {
+	clear(n.operands[:]) // of a script that has failed
+
 	n.loans.party.Revoke()
 	n.devices.table.Abort()
 	atomic.StoreUint64(n.own.word(borrowingOffset), 0)

@@ -2,264 +2,236 @@ package intranode
 
 import (
 	"context"
+	"runtime/debug"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// MaxShort is the length in bytes up to which a chunk has one piece and is never lent.
-const MaxShort = lane.MinMappedChunk - 1
-
-// IsShort reports whether j, whose ranks all share memory, can run as a Script.
+// A Script runs a short collective: one whose messages all have one piece, and go straight to the ranks that need them.
+// Every such call has the same three phases:
 //
-// A script and steps can exchange most messages, but not those of a prescaled reduction: a script scales its input before
-// it sends it, and steps leave that to the receiver. For a reduction, IsShort therefore has the same result on all ranks.
-func IsShort(j *job.Job) bool {
-	return j.MaxChunkLen <= MaxShort && !j.ChangesType() && j.Program.Sequence.OneHop
-}
-
-// A Script runs a short job, whose messages all have one piece and go straight to the ranks that need them. Every
-// such job has the same three phases:
-//
-//  1. Send chunks of the source, and copy the rank's own chunk to the result.
-//  2. Receive chunks. Copy each to the result, or leave it in its lane as an operand.
+//  1. Send blocks of the source, and copy the rank's own block to the result.
+//  2. Receive blocks. Copy each to the result, or leave it in its lane as an operand.
 //  3. Reduce the operands into the result, if there are any.
 //
-// In a prescaled reduction, each rank multiplies the chunks of its source by its factor as it uses them.
+// A caller sets the exported fields, and calls Bind and Begin. It can then advance the script with Send and Poll, which never block,
+// and complete it with Poll or Run.
 //
-// A Script has the lanes and the bytes of all messages filled in, so a repeated call computes neither. No phase blocks.
-// A blocking call uses [Script.Run], and started calls use a [ScriptQueue].
+// Several scripts can be in flight, but no other operation may be in flight with them. A script may send only after all
+// earlier ones have sent, and Poll and Run are only for the oldest. The lanes therefore carry the same messages as for
+// blocking calls, and the oldest script never needs a slot or a block that a later one holds.
 type Script struct {
-	n   *Node
-	job *job.Job
+	Role           *Role
+	Source, Result Blocks
+	// Factor multiplies this rank's input in a prescaled reduction.
+	Factor float64
 
-	// These fields depend only on the job's program.
-	sequence        *program.Sequence
-	sends, receives []message
-	reduction       *program.Step // or nil
-	own             int           // index of this rank's input in operands, or -1
-
-	// These fields, and the data of the messages, are valid from bind until Release.
-	isBound  bool
-	copies   []localCopy
-	operands [][]byte // of the reduction
-	result   []byte   // of the reduction
-	inputs   int      // the argument for reduce.Reducer.Reduce
-
-	// The state of a run.
 	call           Call
-	tracer         *record.Tracer // nil if nobody subscribes to spans
-	sent, received int            // numbers of messages
+	sent, received int // numbers of messages
+	hasSent        bool
+	err            error // from a panic in Send or Poll
+
+	tracer *record.Tracer // nil if nobody subscribes to spans
 }
 
-// A message is a send or a receive of a Script.
-type message struct {
-	lane  *Lane
-	chunk int32 // index in job.Job.Chunks
-	// data is the chunk in the source for a send, and in the result for a receive.
-	data []byte
+// Bind gives s its buffers, which have the lengths of its Blocks, or are ignored if those are 0. It reports whether they
+// overlap at most in the collective's in-place form. The caller must call Release in either case.
+func (s *Script) Bind(dst, src []byte) (ok bool) {
+	dst = dst[:s.Result.length]
+	src = src[:s.Source.length]
+	s.Result.Data = dst
+	s.Source.Data = src
+	if !mem.Overlap(mem.Bytes(dst), mem.Bytes(src)) {
+		return true
+	}
 
-	// readers is the number of consecutive sends of the chunk that begin with this one. It is 0 for the later ones.
-	readers int
-	isPlain bool // a send whose data goes to its slot as it is
-	operand int  // index in Script.operands, for a receive
+	r := s.Role
+	ownResult := mem.Bytes(dst).Address() + uintptr(s.Result.offset(r.ownResult))
+	ownSource := mem.Bytes(src).Address() + uintptr(s.Source.offset(r.ownSource))
+	return ownResult == ownSource && r.hasInPlaceForm
 }
 
-// A localCopy moves a chunk from the source to the result.
-type localCopy struct{ dst, src []byte }
-
-// ScriptFor returns the script of j, which must be short and have host buffers. The script refers to those buffers
-// until the job releases it; see [job.Script].
-func (n *Node) ScriptFor(j *job.Job) *Script {
-	if s, ok := j.Script.(*Script); ok && s.isBound {
-		return s
+// RunJob runs j, which is short and has host buffers, as a script. No other operation may be in flight.
+func (n *Node) RunJob(ctx context.Context, j *job.Job) error {
+	if latest := &n.latestJob; latest.program != j.Program || latest.reducer != j.Reducer {
+		latest.program = j.Program
+		latest.reducer = j.Reducer
+		latest.role = n.NewRole(j.Program, j.Reducer, j.Wire, j.Check)
 	}
-	return n.prepareScript(j)
+
+	role := n.latestJob.role
+	s := Script{Role: role}
+	s.Source.Divide(j.SourceLen, role.SourceBlocks, j.MaxChunkLen, j.Layout.BlockEnds)
+	s.Result.Divide(j.ResultLen, role.ResultBlocks, j.MaxChunkLen, j.Layout.ResultBlockEnds())
+	s.Bind(j.Result.Host, j.Source.Host)
+	if j.Wire != nil {
+		s.Factor = j.Wire.Prescale
+	}
+
+	s.begin(n.Enter(j), uint64(j.Seq))
+	return s.Run(ctx)
 }
 
-// prepareScript implements ScriptFor. It reuses as much as it can of the previous script of j.
-func (n *Node) prepareScript(j *job.Job) *Script {
-	s, ok := j.Script.(*Script)
-	if !ok {
-		s = &Script{n: n, job: j}
-		j.Script = s
-	}
-
-	if s.sequence != j.Program.Sequence {
-		s.write(j.Program.Sequence)
-	}
-	s.bind()
-	return s
+// Begin makes s the next operation of the local ranks. It sends nothing. call describes it, and seq is its sequence number.
+func (s *Script) Begin(call *record.Collective, seq uint64) {
+	n := s.Role.n
+	call.PutFingerprint(n.nextFingerprint(), seq)
+	s.begin(n.enter(call.Hash, s.Role.check), seq)
 }
 
-// write sets the fields that depend on the program.
-func (s *Script) write(sequence *program.Sequence) {
-	s.sequence = sequence
-	s.sends = s.sends[:0]
-	s.receives = s.receives[:0]
-	s.reduction = nil
-	s.own = -1
-
-	for i := range sequence.Steps {
-		step := &sequence.Steps[i]
-		readers := len(step.Messages)
-		for _, m := range step.Messages {
-			s.sends = append(s.sends, message{lane: s.n.LaneOf(m), chunk: step.Chunk, readers: readers})
-			readers = 0
-		}
-
-		for k, from := range step.From {
-			if from.Message != nil {
-				s.receives = append(s.receives, message{lane: s.n.LaneOf(from.Message), chunk: step.Chunk, operand: k})
-			} else if step.Kind == program.Reduce {
-				s.own = k
-			}
-		}
-		if step.Kind == program.Reduce {
-			s.reduction = step
-			s.operands = append(s.operands[:0], make([][]byte, len(step.From))...)
-		}
-	}
-}
-
-// bind sets the fields that depend on the job's buffers and lengths.
-func (s *Script) bind() {
-	j := s.job
-	s.isBound = true
-	for i := range s.sends {
-		m := &s.sends[i]
-		m.data = j.SourceChunk(m.chunk)
-		m.isPlain = m.lane.Fits(len(m.data)) && j.Wire == nil
-	}
-	for i := range s.receives {
-		m := &s.receives[i]
-		m.data = j.ResultChunk(m.chunk)
-	}
-
-	for _, chunk := range s.sequence.Copies {
-		c := localCopy{dst: j.ResultChunk(chunk), src: j.SourceChunk(chunk)}
-		if isInPlace := len(c.src) == 0 || &c.dst[0] == &c.src[0]; !isInPlace {
-			s.copies = append(s.copies, c)
-		}
-	}
-
-	if s.reduction == nil {
-		return
-	}
-	s.result = j.ResultChunk(s.reduction.Chunk)
-	if s.own >= 0 {
-		s.operands[s.own] = j.SourceChunk(s.reduction.Chunk)
-	}
-	s.inputs = 0
-	if s.reduction.Finish {
-		s.inputs = j.NumInputs
-	}
-}
-
-// Release implements [job.Script].
-func (s *Script) Release() {
-	if !s.isBound {
-		return
-	}
-	s.isBound = false
-
-	for i := range s.sends {
-		s.sends[i].data = nil
-	}
-	for i := range s.receives {
-		s.receives[i].data = nil
-	}
-	for i := range s.copies {
-		s.copies[i] = localCopy{}
-	}
-	s.copies = s.copies[:0]
-
-	s.result = nil
-	if s.own >= 0 {
-		s.operands[s.own] = nil
-	}
-}
-
-// Run runs s as the only operation in flight.
-func (s *Script) Run(ctx context.Context) error {
-	s.begin(&s.n.control.Log.Tracer)
-	if !s.send() {
-		if err := s.finishSending(ctx); err != nil {
-			return err
-		}
-	}
-	if len(s.receives) > 0 && !s.receive(s.n.waiter.polls) {
-		if err := s.finishReceiving(ctx); err != nil {
-			return err
-		}
-	}
-	if s.reduction != nil {
-		s.reduce()
-	}
-
-	s.n.Notify()
-	return nil
-}
-
-// begin begins a run, whose spans go to tracer.
-func (s *Script) begin(tracer *record.Tracer) {
-	if tracer.Subscriber == nil {
-		tracer = nil
-	}
-	s.tracer = tracer
+func (s *Script) begin(call Call, seq uint64) {
+	s.call = call
 	s.sent = 0
 	s.received = 0
-	s.call = s.n.Enter(s.job)
+	s.hasSent = false
+
+	// The script may advance before the log has begun its call, so its spans need their own sequence number.
+	if log := s.Role.n.control.Log; log.Tracer.Subscriber != nil {
+		if s.tracer == nil {
+			s.tracer = new(record.Tracer)
+		}
+		log.TraceAhead(s.tracer, uint32(seq))
+	}
 }
 
-// envelope returns the envelope of m in the current run.
-func (s *Script) envelope(m *message) Envelope { return Envelope{Call: s.call, Length: len(m.data)} }
+// Release drops the references to the caller's memory.
+func (s *Script) Release() {
+	s.Source.Data = nil
+	s.Result.Data = nil
+}
 
-// send advances the first phase, and reports whether it has ended. It must not be called after that.
+// Run completes s, and blocks if necessary. It leaves a panic to the caller; see [job.RecoveredError].
+func (s *Script) Run(ctx context.Context) error {
+	n := s.Role.n
+	for s.err == nil && !s.advance(n.waiter.polls) {
+		if err := s.checkNext(); err != nil {
+			return err
+		}
+		if err := n.Wait(ctx, s.condition()); err != nil {
+			return err
+		}
+	}
+
+	n.Notify()
+	return s.err
+}
+
+// Send sends what it can, and reports whether s has sent everything. The caller must call [Node.Notify] afterward.
+func (s *Script) Send() (hasSent bool) {
+	if s.hasSent || s.err != nil {
+		return s.hasSent
+	}
+
+	panicked := true
+	defer s.catch(debug.SetPanicOnFault(true), &panicked)
+	hasSent = s.send()
+	panicked = false
+	return hasSent
+}
+
+// Poll does all that it can without blocking, and reports whether s is complete. If spin is set, it looks for each message
+// for about a microsecond. The caller must call [Node.Notify] afterward.
+func (s *Script) Poll(spin bool) (complete bool) {
+	if s.err != nil {
+		return false
+	}
+	polls := 1
+	if spin {
+		polls = s.Role.n.waiter.polls
+	}
+
+	panicked := true
+	defer s.catch(debug.SetPanicOnFault(true), &panicked)
+	complete = s.advance(polls)
+	panicked = false
+	return complete
+}
+
+// catch must be deferred. It restores the handling of faults, and leaves a panic for Run to return.
+func (s *Script) catch(panicOnFault bool, panicked *bool) {
+	debug.SetPanicOnFault(panicOnFault)
+	if !*panicked {
+		return
+	}
+	if v := recover(); v != nil {
+		s.err = job.RecoveredError(v)
+	}
+}
+
+// HasFailed reports whether Run would return an error at once. s must be the oldest script, and incomplete.
+func (s *Script) HasFailed() bool { return s.err != nil || s.checkNext() != nil }
+
+// advance reports whether s is complete. It looks for each message up to polls times.
+func (s *Script) advance(polls int) (complete bool) {
+	if !s.hasSent && !s.send() {
+		return false
+	}
+	if s.Role.reducer != nil {
+		return s.reduce(polls)
+	}
+	return s.receive(polls)
+}
+
+// label returns the label of a message of the current run.
+func (s *Script) label(data []byte) uint64 { return Envelope{Call: s.call, Length: len(data)}.label() }
+
+// send advances the first phase, and reports whether it has ended.
 func (s *Script) send() bool {
-	for ; s.sent < len(s.sends); s.sent++ {
-		m := &s.sends[s.sent]
+	r := s.Role
+	for ; s.sent < len(r.sends); s.sent++ {
+		m := &r.sends[s.sent]
 		end := &m.lane.end
 		if !end.HasRoom() {
 			return false
 		}
 
-		if m.isPlain && s.tracer == nil { // the usual case of sendCopy, without the cost of its call
-			end.Send(s.envelope(m).label(), m.data)
-		} else if !s.sendCopy(m) {
+		data := s.Source.at(m.block)
+		if len(data) <= end.MaxInline() && r.prescaled == 0 && s.tracer == nil { // the usual case of sendBlock, without its cost
+			end.Send(s.label(data), data)
+		} else if !s.sendBlock(m, data) {
 			return false
 		}
-		s.n.waiter.unannounced = true
+		r.n.waiter.unannounced = true
 	}
+	s.hasSent = true
 
-	// The local copies fill the time until the first message arrives.
-	for i := range s.copies {
-		copy(s.copies[i].dst, s.copies[i].src)
+	// The local copy fills the time until the first message arrives.
+	if r.copiesOwn {
+		dst, src := s.Result.at(r.ownResult), s.Source.at(r.ownSource)
+		if isInPlace := len(src) == 0 || &dst[0] == &src[0]; !isInPlace {
+			lane.Copy(dst, src)
+		}
 	}
 	return true
 }
 
-// sendCopy makes the next send m in the form that suits its length, and records the copy. The lane of m has room.
-// sendCopy reports whether there was a block.
-func (s *Script) sendCopy(m *message) (sent bool) {
-	l := m.lane
+// sendBlock makes the next send m, whose lane has room, in the form that suits its length. It reports false if it cannot
+// stage the block yet.
+func (s *Script) sendBlock(m *leg, data []byte) (sent bool) {
+	end := &m.lane.end
+	isInline := len(data) <= end.MaxInline()
+
 	isFirst := m.readers > 0
 	if isFirst {
-		s.tracer.Begin(observe.Copying, 0, len(m.data))
+		if !isInline && m.readers > 1 && s.blockedSend() != nil {
+			return false
+		}
+		s.tracer.Begin(observe.Copying, 0, len(data))
+	}
+	if s.Role.prescaled != 0 && (isFirst || isInline) {
+		data = s.scale(data)
 	}
 
-	sent = true
-	switch {
-	case l.Fits(len(m.data)):
-		l.end.Send(s.envelope(m).label(), s.scale(m.data))
-	case !isFirst || ((m.readers == 1 || s.blockedSend() == nil) && l.Stage(s.scale(m.data), m.readers)):
-		l.end.SendStaged(s.envelope(m).label(), nil)
-	default:
-		sent = false
+	sent = isInline || !isFirst || end.Stage(data, m.readers)
+	if isInline {
+		end.Send(s.label(data), data)
+	} else if sent {
+		end.SendStaged(s.label(data), nil)
 	}
 
 	if isFirst {
@@ -268,25 +240,22 @@ func (s *Script) sendCopy(m *message) (sent bool) {
 	return sent
 }
 
-// scale returns input multiplied by the job's prescale factor, if it has one. The result is valid until the next call.
+// scale returns input multiplied by s.Factor. The result is valid until the next call for any script.
 func (s *Script) scale(input []byte) []byte {
-	w := s.job.Wire
-	if w == nil {
-		return input
-	}
-	if s.n.scaled == nil {
-		s.n.scaled = make([]byte, MaxShort)
+	n := s.Role.n
+	if n.scaled == nil {
+		n.scaled = make([]byte, MaxShort)
 	}
 
-	scaled := s.n.scaled[:len(input)]
-	reduce.Convert(scaled, w.To, input, w.From, w.Prescale)
+	scaled := n.scaled[:len(input)]
+	reduce.Convert(scaled, s.Role.prescaled, input, s.Role.prescaled, s.Factor)
 	return scaled
 }
 
-// blockedSend returns a send of the next chunk whose lane has no room, or nil. A staged chunk must leave on all its lanes
+// blockedSend returns a send of the next block whose lane has no room, or nil. A staged block must leave on all its lanes
 // at once, because the pool stages only one piece at a time.
-func (s *Script) blockedSend() *message {
-	sends := s.sends[s.sent:]
+func (s *Script) blockedSend() *leg {
+	sends := s.Role.sends[s.sent:]
 	for i := range max(sends[0].readers, 1) {
 		if m := &sends[i]; !m.lane.HasRoom() {
 			return m
@@ -295,85 +264,87 @@ func (s *Script) blockedSend() *message {
 	return nil
 }
 
-// finishSending blocks until the first phase has ended. It follows a call of send that has returned false.
-func (s *Script) finishSending(ctx context.Context) error {
-	for {
-		if err := s.n.Wait(ctx, s.sendCondition()); err != nil {
-			return err
-		}
-		if s.send() {
-			return nil
-		}
-	}
-}
-
-// sendCondition returns what the next send is waiting for.
-func (s *Script) sendCondition() Condition {
-	if m := s.blockedSend(); m != nil {
-		return m.lane.RoomCondition()
-	}
-	if m := &s.sends[s.sent]; !m.lane.Fits(len(m.data)) {
-		return s.n.BlockCondition(len(m.data))
-	}
-	return s.n.MetCondition()
-}
-
-// receive advances the second phase, and reports whether it has ended. It looks for each message up to polls times.
-// If it returns false, the caller must call checkNext.
+// receive advances the second phase of a call that does not reduce, and reports whether it has ended.
 func (s *Script) receive(polls int) bool {
-	for ; s.received < len(s.receives); s.received++ {
-		m := &s.receives[s.received]
-		data := m.lane.end.PollData(polls, s.envelope(m).label(), len(m.data))
-		switch {
-		case data == nil:
+	for receives := s.Role.receives; s.received < len(receives); s.received++ {
+		m := &receives[s.received]
+		dst := s.Result.at(m.block)
+		data := m.lane.end.PollData(polls, s.label(dst), len(dst))
+		if data == nil {
 			return false
-		case s.reduction != nil:
-			s.operands[m.operand] = data
-		default:
-			s.tracer.Begin(observe.Fetching, 0, len(data))
-			lane.Copy(m.data, data)
-			s.tracer.End(observe.Fetching, 0)
-			m.lane.Consume()
 		}
+
+		s.tracer.Begin(observe.Fetching, 0, len(data))
+		lane.Copy(dst, data)
+		s.tracer.End(observe.Fetching, 0)
+		m.lane.Consume()
 	}
 	return true
 }
 
-// checkNext returns an error if something other than the next message of s has arrived in its place.
+// reduce advances the second and third phases of a reduction, and reports whether they have ended.
+func (s *Script) reduce(polls int) bool {
+	r := s.Role
+	result := s.Result.at(r.ownResult)
+	operands := r.n.operands[:r.operands]
+
+	// Prepare the own input first, while the other inputs are on their way.
+	if r.ownOperand >= 0 {
+		own := s.Source.at(r.ownSource)
+		if r.prescaled != 0 {
+			own = s.scale(own)
+		}
+		operands[r.ownOperand] = own
+	}
+
+	for ; s.received < len(r.receives); s.received++ {
+		m := &r.receives[s.received]
+		data := m.lane.end.PollData(polls, s.label(result), len(result))
+		if data == nil {
+			return false
+		}
+		operands[m.operand] = data
+	}
+
+	s.tracer.Begin(observe.Reducing, 0, len(result))
+	r.reducer.Reduce(result, r.inputs, operands...)
+	s.tracer.End(observe.Reducing, 0)
+
+	for i := range r.receives {
+		r.receives[i].lane.Consume()
+	}
+	if r.ownOperand >= 0 {
+		operands[r.ownOperand] = nil // do not retain the caller's buffer
+	}
+	return true
+}
+
+// checkNext returns an error if something other than the next message of s, which is incomplete, has arrived in its place.
 func (s *Script) checkNext() error {
-	m := &s.receives[s.received]
+	if !s.hasSent {
+		return nil
+	}
+
+	m := &s.Role.receives[s.received]
 	if m.lane.end.Peek() == nil {
 		return nil
 	}
-	return m.lane.checkWhole(s.envelope(m))
+	return m.lane.checkWhole(Envelope{Call: s.call, Length: len(s.Result.at(m.block))})
 }
 
-// finishReceiving blocks until the second phase has ended. It follows a call of receive that has returned false.
-func (s *Script) finishReceiving(ctx context.Context) error {
-	for {
-		if err := s.checkNext(); err != nil {
-			return err
-		}
-		if err := s.n.Wait(ctx, s.receives[s.received].lane.MessageCondition(true)); err != nil {
-			return err
-		}
-		if s.receive(s.n.waiter.polls) {
-			return nil
-		}
+// condition returns what s is waiting for, after advance has left it incomplete.
+func (s *Script) condition() Condition {
+	r := s.Role
+	if s.hasSent {
+		return r.receives[s.received].lane.MessageCondition(true)
 	}
-}
 
-// reduce is the third phase.
-func (s *Script) reduce() {
-	j := s.job
-	s.tracer.Begin(observe.Reducing, 0, len(s.result))
-	if j.Wire != nil && s.own >= 0 {
-		s.operands[s.own] = s.scale(j.SourceChunk(s.reduction.Chunk))
+	if m := s.blockedSend(); m != nil {
+		return m.lane.RoomCondition()
 	}
-	j.Reducer.Reduce(s.result, s.inputs, s.operands...)
-	s.tracer.End(observe.Reducing, 0)
-
-	for i := range s.receives {
-		s.receives[i].lane.Consume()
+	m := &r.sends[s.sent]
+	if length := len(s.Source.at(m.block)); !m.lane.Fits(length) {
+		return r.n.BlockCondition(length)
 	}
+	return r.n.MetCondition()
 }

@@ -44,6 +44,8 @@ type Call struct {
 // A message is the state of a program.Message during a call. Only a lent message keeps any state from one piece
 // to the next.
 type message struct {
+	lane *intranode.Lane // nil for a message between hosts
+
 	intranode.Fragment // of an incoming message
 	// settled is set if no piece of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
@@ -53,10 +55,12 @@ type message struct {
 }
 
 // reset prepares c, which is new or has been released, for j.
-func (c *Call) reset(j *job.Job, pieceSize int) {
+func (c *Call) reset(j *job.Job, pieceSize int, node *intranode.Node) {
 	sequence := j.Program.Sequence
+	if c.sequence != sequence {
+		c.setSequence(sequence, node)
+	}
 	c.job = j
-	c.sequence = sequence
 
 	c.pieceSize = pieceSize
 	c.passes = 1
@@ -67,15 +71,30 @@ func (c *Call) reset(j *job.Job, pieceSize int) {
 	c.pass = 0
 	c.stepsDone = false
 	c.copies = sequence.Copies
+}
+
+// setSequence sets what depends only on the sequence.
+func (c *Call) setSequence(sequence *program.Sequence, node *intranode.Node) {
+	c.sequence = sequence
 	if len(c.messages) < sequence.NumMessages {
 		c.messages = make([]message, sequence.NumMessages)
+	}
+
+	for _, m := range sequence.Sends {
+		c.messages[m.ID].lane = node.Lane(m.Peer, m.Lane)
+	}
+	for _, m := range sequence.Receives {
+		c.messages[m.ID].lane = node.Lane(m.Peer, m.Lane)
 	}
 }
 
 // release drops the references to the caller's memory.
 func (c *Call) release() {
 	if c.hasLent || c.hasBorrowed {
-		clear(c.messages[:c.sequence.NumMessages])
+		for i := range c.messages[:c.sequence.NumMessages] {
+			m := &c.messages[i]
+			*m = message{lane: m.lane}
+		}
 		c.hasLent = false
 		c.hasBorrowed = false
 	}

@@ -56,7 +56,7 @@ func (e *Engine) copyLent(c *Call, s *program.Step, p piece) error {
 		m.settled = true
 	}
 
-	l := e.node.Lane(from.Peer, from.Lane)
+	l := c.messages[from.ID].lane
 	if err := c.fetch(l, &m.Fragment, c.memory(s.To, p), p.off); err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 // receive returns piece p of from, a message of s, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
 func (e *Engine) receive(c *Call, s *program.Step, from *program.Message, p piece) (data []byte, arrived bool, err error) {
-	l := e.node.Lane(from.Peer, from.Lane)
+	l := c.messages[from.ID].lane
 	if l == nil {
 		c.blockedOn = from.Peer
 		return c.network.receive(from, p.size)
@@ -207,7 +207,7 @@ func (e *Engine) receive(c *Call, s *program.Step, from *program.Message, p piec
 
 // consume releases piece p of the message from. It fails if what has been read is not valid.
 func (e *Engine) consume(c *Call, from *program.Message, p piece) error {
-	l := e.node.Lane(from.Peer, from.Lane)
+	l := c.messages[from.ID].lane
 	if l == nil {
 		return c.network.consume(from, p.size)
 	}
@@ -227,7 +227,7 @@ func (e *Engine) returnLoans(c *Call) {
 	}
 	for _, from := range c.sequence.Receives {
 		if m := &c.messages[from.ID]; m.Lent {
-			e.node.Lane(from.Peer, from.Lane).ReturnLoan(&m.Fragment)
+			c.messages[from.ID].lane.ReturnLoan(&m.Fragment)
 		}
 	}
 }

@@ -14,7 +14,7 @@
 // on by one piece in each pass.
 //
 // Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. Within a host,
-// a call that [intranode.IsShort] accepts skips the steps, and runs as an [intranode.Script].
+// a short call skips the steps, and runs as an [intranode.Script].
 //
 // The progress loop could run all these calls, which would save this package. But small calls would be much slower,
 // and large ones within a host somewhat slower.

@@ -100,9 +100,7 @@ func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 // only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 	if j.Method.Short {
-		script := e.node.ScriptFor(j)
-		defer script.Release() // j may be the engine's own, whose buffers change from run to run
-		return script.Run(ctx)
+		return e.node.RunJob(ctx, j)
 	}
 	return e.runCall(ctx, j)
 }
@@ -170,7 +168,7 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 }
 
 func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
-	c.reset(j, pieceSize)
+	c.reset(j, pieceSize, e.node)
 	c.place = place
 	c.network.reset(e, c)
 }
@@ -205,12 +203,12 @@ func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 // takeTurns puts the local messages of c behind those of the earlier calls.
 func (e *Engine) takeTurns(c *Call) {
 	for _, m := range c.sequence.Sends {
-		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+		if l := c.messages[m.ID].lane; l != nil {
 			c.messages[m.ID].turn = l.Sends.Take()
 		}
 	}
 	for _, m := range c.sequence.Receives {
-		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+		if l := c.messages[m.ID].lane; l != nil {
 			c.messages[m.ID].turn = l.Receives.Take()
 		}
 	}

@@ -20,7 +20,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	var reader *intranode.Lane // any of the lanes that carry the data
 	readers := 0
 	for _, m := range s.Messages {
-		l := e.node.Lane(m.Peer, m.Lane)
+		l := c.messages[m.ID].lane
 		switch {
 		case l == nil:
 			if ok, err := c.network.makeRoom(m, len(data)); !ok {
@@ -62,7 +62,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	}
 
 	for _, m := range s.Messages {
-		l := e.node.Lane(m.Peer, m.Lane)
+		l := c.messages[m.ID].lane
 		switch reply := c.replyMemory(m); {
 		case l == nil:
 			c.network.send(m, data)
@@ -130,7 +130,7 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	}
 
 	for _, m := range s.Messages {
-		e.node.Lane(m.Peer, m.Lane).Lend(c.envelope(p), j, &loan, data)
+		c.messages[m.ID].lane.Lend(c.envelope(p), j, &loan, data)
 		c.messages[m.ID].settled = true
 	}
 	c.hasLent = true
