@@ -11,17 +11,8 @@ import (
 
 // The functions in this file decide which goroutine drives a queue, and let the others wait for their collectives.
 
-// tryDrive makes the caller the driver, for the blocking call r, if the group is idle. It reports whether it has.
-func (q *queue) tryDrive(r *Request) bool {
-	q.Lock()
-	isIdle := !q.driving && q.slots.len == 0
-	if isIdle {
-		q.driving = true
-		q.direct.set(r.Collective, r.Dst, r.Src)
-	}
-	q.Unlock()
-	return isIdle
-}
+// isIdle reports whether no collective is queued or running. The caller holds the lock.
+func (q *queue) isIdle() bool { return !q.driving && q.slots.len == 0 }
 
 // drive makes the caller the driver, as soon as there is no other.
 func (q *queue) drive() {
@@ -31,7 +22,7 @@ func (q *queue) drive() {
 	q.beginDriving()
 }
 
-// stopDriving undoes drive or tryDrive.
+// stopDriving undoes drive, or ends a call that Group.block has run without a slot.
 func (q *queue) stopDriving() {
 	q.Lock()
 	q.direct = callUsage{}

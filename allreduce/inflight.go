@@ -67,7 +67,7 @@ func (q *queue) begin(s *slot, r *Request, maxJob int) bool {
 
 	seq := g.log.Completed() + 1 + uint64(q.begun)
 	var begun bool
-	if g.bindScript(&s.short, r) {
+	if g.compileShort(&s.short, r) {
 		begun = q.beginScript(s, r, seq)
 	} else {
 		begun = max(r.Dst.Len(), r.Src.Len()) <= maxJob && q.beginJob(s, r, seq)
@@ -106,13 +106,14 @@ func (q *queue) conflicts(r *Request) bool {
 // beginScript is the part of begin for a short call, which s.short holds. A user-defined operator runs only on the driver, so
 // its call never begins early.
 func (q *queue) beginScript(s *slot, r *Request, seq uint64) bool {
-	script := &s.short.Script
 	if s.short.CallsUser || (q.begun > 0 && !q.slots.at(0).isScript) {
-		script.Release()
+		return false
+	}
+	script := &s.short.Script
+	if !script.Begin(r.Dst.Bytes(), r.Src.Bytes(), &s.short.Entry, seq) {
 		return false
 	}
 
-	script.Begin(&s.short.Entry, seq)
 	s.isScript = true
 	s.usage.set(r.Collective, mem.Bytes(script.Result.Data), mem.Bytes(script.Source.Data))
 	return true
@@ -232,9 +233,12 @@ func (q *queue) tryFinishFirst(spin bool) bool {
 		g.endRun(s.bound)
 	}
 
-	entry := s.entry()
-	g.log.Begin(s.op.Context(), entry, false)
-	g.log.End(entry, nil)
+	if entry := s.entry(); g.log.IsUntimed(entry) {
+		g.log.AddUntimed(entry)
+	} else {
+		g.log.Begin(s.op.Context(), entry, false)
+		g.log.End(entry, nil)
+	}
 	q.pop(nil)
 	return true
 }

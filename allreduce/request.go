@@ -95,10 +95,10 @@ func (r *Request) isP2P() bool { return r.kind >= sendRequest }
 // admitToDevice.
 func (r *Request) isPrepared() bool { return r.persistent != nil && r == &r.persistent.request }
 
-// isPlain reports whether r, a collective or a barrier, is on host memory, and has no error that shows without planning it.
+// isPlain reports whether r is a barrier or a collective on host memory, and has no error that shows without planning it.
 func (r *Request) isPlain() bool {
 	isOpen := r.persistent == nil || !r.persistent.closed.Load()
-	return isOpen && r.err == nil && r.Tag == 0 && !r.usesDevice()
+	return !r.isP2P() && isOpen && r.err == nil && r.Tag == 0 && !r.usesDevice()
 }
 
 // name returns the name of the operation for error messages.

@@ -38,6 +38,11 @@ type Collective struct {
 	SentEnds, ReceivedEnds []int
 }
 
+// isLarge reports whether call is always timed.
+func (call *Collective) isLarge() bool {
+	return call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
+}
+
 // PutFingerprint encodes the fingerprint of call, as the collective with the given sequence number, in b.
 func (call *Collective) PutFingerprint(b *[wire.FingerprintSize]byte, seq uint64) {
 	*b = call.Template.Encoded
@@ -112,10 +117,31 @@ const (
 	sampleInterval = 251
 )
 
+// IsUntimed reports whether Begin would leave call, on the host, untimed as the next collective. If that call completes without
+// a wait, AddUntimed can replace Begin and End.
+func (l *Log) IsUntimed(call *Collective) bool {
+	next := l.collectives.edges/2 + 1 // only this goroutine writes edges, and no collective is running
+	return !l.timesFromStart(call) && next%sampleInterval != 0
+}
+
+func (l *Log) timesFromStart(call *Collective) bool {
+	return call.isLarge() || l.Observed() || trace.IsEnabled()
+}
+
+// AddUntimed records that call has run and succeeded; see IsUntimed.
+func (l *Log) AddUntimed(call *Collective) {
+	c := &l.collectives
+	seq := c.edges/2 + 1
+	c.digest = c.digest*digestFactor + call.Hash
+	c.entries[seq%entryCount].setCall(call)
+	l.count(call, 0)
+	lane.StoreRelease(&c.edges, 2*seq)
+}
+
 // Begin marks call as running and returns its sequence number, starting at 1.
 func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq uint64) {
 	c := &l.collectives
-	seq = state(c.edges).begun() + 1 // only this goroutine writes edges
+	seq = l.Begun() + 1
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
 	c.entries[seq%entryCount].setCall(call)
@@ -124,9 +150,8 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	}
 	lane.StoreRelease(&c.edges, 2*seq-1)
 
-	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
 	switch {
-	case isLarge || onDevice || l.Observed() || trace.IsEnabled():
+	case onDevice || l.timesFromStart(call):
 		l.beginTimed(ctx, call, seq)
 	case seq%sampleInterval == 0:
 		c.isSample = true
@@ -237,18 +262,24 @@ func (l *Log) End(call *Collective, err error) {
 		running = l.endTimed(l.Begun(), err)
 	}
 
-	switch {
-	case err != nil: // failed calls are not counted
-	case call.ReceivedEnds != nil:
-		l.countAllToAllV(call, running)
-	default:
-		sums := &l.counters.collectives[call.kind()][sizeClass(call.TallyBytes)]
-		sums.pending.running += running
-		if due := sums.count(call.TallyBytes); due {
-			l.publish(sums, call.tallyKey())
-		}
+	if err == nil { // failed calls are not counted
+		l.count(call, running)
 	}
 	lane.StoreRelease(&c.edges, uint64(c.state().next()))
+}
+
+// count adds call, which was timed for so long, to its tally.
+func (l *Log) count(call *Collective, running time.Duration) {
+	if call.ReceivedEnds != nil {
+		l.countAllToAllV(call, running)
+		return
+	}
+
+	sums := &l.counters.collectives[call.kind()][sizeClass(call.TallyBytes)]
+	sums.pending.running += running
+	if due := sums.count(call.TallyBytes); due {
+		l.publish(sums, call.tallyKey())
+	}
 }
 
 // endTimed is the slow path of End. It returns the time for which the collective has been timed.

@@ -186,10 +186,10 @@ func (h *Heap) CheckLive(m mem.Memory) error {
 }
 
 // AreLive reports whether CheckLive accepts both buffers. Unless a buffer has ever been freed, it needs no lookup.
-func (h *Heap) AreLive(dst, src []byte) bool { return h.frees.Load() == 0 || h.areLive(dst, src) }
+func (h *Heap) AreLive(dst, src mem.Memory) bool { return h.frees.Load() == 0 || h.areLive(dst, src) }
 
-func (h *Heap) areLive(dst, src []byte) bool {
-	return h.CheckLive(mem.Bytes(dst)) == nil && h.CheckLive(mem.Bytes(src)) == nil
+func (h *Heap) areLive(dst, src mem.Memory) bool {
+	return h.CheckLive(dst) == nil && h.CheckLive(src) == nil
 }
 
 // checkAllocated returns an error unless n bytes at off in s are allocated. If newView is set, it also counts a new view of s,

@@ -24,7 +24,7 @@ type calls struct {
 	latest   Call
 	history  *history      // of this rank, in its segment
 	progress *uint64       // likewise; see progressOffset
-	check    job.CheckFunc // of the latest operation
+	check    job.CheckFunc // of the latest operation that may have to explain a mismatch
 }
 
 // digestFactor must be odd. Repeated multiplication by an even factor would shift the hashes of old calls out
@@ -35,7 +35,8 @@ const digestFactor = 0x9e3779b97f4a7c15
 // in which they have nothing to send or receive. An operation may begin before the earlier ones have ended.
 func (n *Node) Enter(j *job.Job) Call {
 	*n.nextFingerprint() = j.Fingerprint
-	return n.enter(j.Hash, j.Check)
+	n.calls.check = j.Check
+	return n.enter(j.Hash)
 }
 
 // nextFingerprint returns the place for the fingerprint of the next operation, which must be set before enter.
@@ -44,8 +45,7 @@ func (n *Node) nextFingerprint() *[job.FingerprintSize]byte {
 }
 
 // enter begins an operation whose fingerprint has the given hash.
-func (n *Node) enter(hash uint64, check job.CheckFunc) Call {
-	n.calls.check = check
+func (n *Node) enter(hash uint64) Call {
 	n.waiter.unannounced = true
 
 	previous := n.calls.latest

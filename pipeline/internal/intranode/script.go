@@ -19,7 +19,7 @@ import (
 //  2. Receive blocks. Copy each to the result, or leave it in its lane as an operand.
 //  3. Reduce the operands into the result, if there are any.
 //
-// A caller sets the exported fields, and calls Bind and Begin. It can then advance the script with Send and Poll, which never block,
+// A caller sets the exported fields, and calls Begin. It can then advance the script with Send and Poll, which never block,
 // and complete it with Poll or Run.
 //
 // Several scripts can be in flight, but no other operation may be in flight with them. A script may send only after all
@@ -31,29 +31,64 @@ type Script struct {
 	// Factor multiplies this rank's input in a prescaled reduction.
 	Factor float64
 
-	call           Call
-	sent, received int // numbers of messages
-	hasSent        bool
-	err            error // from a panic in Send or Poll
-
+	call Call
+	progress
+	err    error          // from a panic in Send or Poll
 	tracer *record.Tracer // nil if nobody subscribes to spans
 }
 
-// Bind gives s its buffers, which have the lengths of its Blocks, or are ignored if those are 0. It reports whether they
-// overlap at most in the collective's in-place form. The caller must call Release in either case.
-func (s *Script) Bind(dst, src []byte) (ok bool) {
-	dst = dst[:s.Result.length]
-	src = src[:s.Source.length]
-	s.Result.Data = dst
-	s.Source.Data = src
-	if !mem.Overlap(mem.Bytes(dst), mem.Bytes(src)) {
-		return true
+// progress is the position of a run in its phases.
+type progress struct {
+	sent, received int // numbers of messages
+	copiesOwn      bool
+	hasSent        bool
+}
+
+// Begin makes s the next operation of the local ranks, on buffers that have the lengths of its Blocks, or are ignored if those are
+// 0. call describes it, and seq is its sequence number. Begin sends nothing. The caller must call Release when s has ended.
+//
+// Begin reports false, and has no effect, if the buffers overlap other than in the collective's in-place form.
+func (s *Script) Begin(dst, src []byte, call *record.Collective, seq uint64) (ok bool) {
+	if !s.bind(dst, src) {
+		return false
 	}
 
+	n := s.Role.n
+	call.PutFingerprint(n.nextFingerprint(), seq)
+	s.call = n.enter(call.Hash)
+	if n.control.Log.Tracer.Subscriber != nil {
+		s.beginTracing(uint32(seq))
+	}
+	return true
+}
+
+// bind is the part of Begin that concerns the buffers.
+func (s *Script) bind(dst, src []byte) (ok bool) {
 	r := s.Role
-	ownResult := mem.Bytes(dst).Address() + uintptr(s.Result.offset(r.ownResult))
-	ownSource := mem.Bytes(src).Address() + uintptr(s.Source.offset(r.ownSource))
-	return ownResult == ownSource && r.hasInPlaceForm
+	dst = dst[:s.Result.length]
+	src = src[:s.Source.length]
+
+	isInPlace := mem.Overlap(mem.Bytes(dst), mem.Bytes(src))
+	if isInPlace {
+		ownResult := mem.Bytes(dst).Address() + uintptr(s.Result.offset(r.ownResult))
+		ownSource := mem.Bytes(src).Address() + uintptr(s.Source.offset(r.ownSource))
+		if ownResult != ownSource || !r.hasInPlaceForm {
+			return false
+		}
+	}
+
+	s.Result.Data = dst
+	s.Source.Data = src
+	s.progress = progress{copiesOwn: r.copiesOwn && !isInPlace}
+	return true
+}
+
+// beginTracing gives s a tracer of its own, because it may advance before the log has begun its call.
+func (s *Script) beginTracing(seq uint32) {
+	if s.tracer == nil {
+		s.tracer = new(record.Tracer)
+	}
+	s.Role.n.control.Log.TraceAhead(s.tracer, seq)
 }
 
 // RunJob runs j, which is short and has host buffers, as a script. No other operation may be in flight.
@@ -65,38 +100,14 @@ func (n *Node) RunJob(ctx context.Context, j *job.Job) error {
 	}
 
 	role := n.latestJob.role
-	s := Script{Role: role}
+	s := Script{Role: role, call: n.Enter(j), tracer: &n.control.Log.Tracer}
 	s.Source.Divide(j.SourceLen, role.SourceBlocks, j.MaxChunkLen, j.Layout.BlockEnds)
 	s.Result.Divide(j.ResultLen, role.ResultBlocks, j.MaxChunkLen, j.Layout.ResultBlockEnds())
-	s.Bind(j.Result.Host, j.Source.Host)
+	s.bind(j.Result.Host, j.Source.Host) // the buffers of a job are valid
 	if j.Wire != nil {
 		s.Factor = j.Wire.Prescale
 	}
-
-	s.begin(n.Enter(j), uint64(j.Seq))
 	return s.Run(ctx)
-}
-
-// Begin makes s the next operation of the local ranks. It sends nothing. call describes it, and seq is its sequence number.
-func (s *Script) Begin(call *record.Collective, seq uint64) {
-	n := s.Role.n
-	call.PutFingerprint(n.nextFingerprint(), seq)
-	s.begin(n.enter(call.Hash, s.Role.check), seq)
-}
-
-func (s *Script) begin(call Call, seq uint64) {
-	s.call = call
-	s.sent = 0
-	s.received = 0
-	s.hasSent = false
-
-	// The script may advance before the log has begun its call, so its spans need their own sequence number.
-	if log := s.Role.n.control.Log; log.Tracer.Subscriber != nil {
-		if s.tracer == nil {
-			s.tracer = new(record.Tracer)
-		}
-		log.TraceAhead(s.tracer, uint32(seq))
-	}
 }
 
 // Release drops the references to the caller's memory.
@@ -108,6 +119,7 @@ func (s *Script) Release() {
 // Run completes s, and blocks if necessary. It leaves a panic to the caller; see [job.RecoveredError].
 func (s *Script) Run(ctx context.Context) error {
 	n := s.Role.n
+	n.calls.check = s.Role.check
 	for s.err == nil && !s.advance(n.waiter.polls) {
 		if err := s.checkNext(); err != nil {
 			return err
@@ -201,11 +213,8 @@ func (s *Script) send() bool {
 	s.hasSent = true
 
 	// The local copy fills the time until the first message arrives.
-	if r.copiesOwn {
-		dst, src := s.Result.at(r.ownResult), s.Source.at(r.ownSource)
-		if isInPlace := len(src) == 0 || &dst[0] == &src[0]; !isInPlace {
-			lane.Copy(dst, src)
-		}
+	if s.copiesOwn {
+		lane.Copy(s.Result.at(r.ownResult), s.Source.at(r.ownSource))
 	}
 	return true
 }
