@@ -19,10 +19,10 @@ type Reducer struct {
 	acc Type // accumulator type
 
 	// Reduce uses pair or simd if it can.
-	pair       kernel          // for two inputs; nil if it would round differently than acc
-	pairBlocks asmKernel       // the part of pair for whole blocks, or nil
-	lastBlock  [blockSize]byte // see reduceShortPair
-	simd       *simdSum        // for any number of inputs; nil unless op is a sum with assembly for t and acc
+	pair       kernel             // for two inputs; nil if it would round differently than acc
+	pairBlocks asmKernel          // the part of pair for whole blocks, or nil
+	blocks     [2][blockSize]byte // scratch memory of reducePair
+	simd       *simdSum           // for any number of inputs; nil unless op is a sum with assembly for t and acc
 
 	// Otherwise it makes one pass over each input, a tile at a time.
 	widen   converter // t to acc; nil if they are equal
@@ -98,15 +98,9 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	if r.finish == nil {
 		divisor = 0
 	}
-	if divisor == 0 && len(xs) == 2 {
-		if n := len(dst); r.pairBlocks != nil && n >= blockSize && n <= preempt.MaxBytes && len(xs[0]) == n && len(xs[1]) == n {
-			r.reduceShortPair(dst, xs[0], xs[1])
-			return
-		}
-		if r.prefersPair(len(dst)) {
-			r.pair(dst, xs[0], xs[1]) // checks the lengths
-			return
-		}
+	if divisor == 0 && len(xs) == 2 && r.pair != nil {
+		r.reducePair(dst, xs[0], xs[1])
+		return
 	}
 
 	for _, x := range xs {
@@ -131,30 +125,32 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	}
 }
 
-// reduceShortPair does what r.pair does, for operands of the same length from blockSize to preempt.MaxBytes. The scalar loop for
-// a partial last block would take longer than all the rest of a short call. It therefore reduces the last blockSize bytes as one
-// more block, and does that first because dst may be an input.
-func (r *Reducer) reduceShortPair(dst, a, b []byte) {
-	whole := len(dst) &^ (blockSize - 1)
-	if whole == len(dst) {
-		r.pairBlocks(&dst[0], &a[0], &b[0], whole)
+// reducePair does what r.pair does. The scalar loop with which r.pair ends would take longer than all the rest of a short call,
+// so reducePair gives a partial last block to the assembly too.
+func (r *Reducer) reducePair(dst, a, b []byte) {
+	n := len(dst)
+	if r.pairBlocks == nil || n == 0 || n > preempt.MaxBytes || len(a) != n || len(b) != n {
+		r.pair(dst, a, b) // checks the lengths
 		return
 	}
 
-	last := len(dst) - blockSize
-	r.pairBlocks(&r.lastBlock[0], &a[last], &b[last], blockSize)
-	r.pairBlocks(&dst[0], &a[0], &b[0], whole)
-	*(*[blockSize]byte)(dst[last:]) = r.lastBlock
-}
+	x, y := &r.blocks[0], &r.blocks[1]
+	switch whole := n &^ (blockSize - 1); whole {
+	case n:
+		r.pairBlocks(&dst[0], &a[0], &b[0], n)
 
-// prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes. r.pair
-// handles a partial last block with a scalar loop, which is slow for float16 and bfloat16. For those types,
-// r.simd is faster if that block has more than maxScalarTail bytes.
-func (r *Reducer) prefersPair(n int) bool {
-	if r.pair == nil {
-		return false
+	case 0: // the padding holds bytes from earlier calls, whose results are ignored
+		copy(x[:], a)
+		copy(y[:], b)
+		r.pairBlocks(&x[0], &x[0], &y[0], blockSize)
+		copy(dst, x[:])
+
+	default: // reduce the last blockSize bytes first, because dst may be an input
+		last := n - blockSize
+		r.pairBlocks(&x[0], &a[last], &b[last], blockSize)
+		r.pairBlocks(&dst[0], &a[0], &b[0], whole)
+		*(*[blockSize]byte)(dst[last:]) = *x
 	}
-	return r.simd == nil || n%blockSize <= maxScalarTail || (r.t != F16 && r.t != BF16)
 }
 
 // reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
@@ -213,13 +209,8 @@ func (r *Reducer) buffer(i int) []byte {
 // String returns the operator and the type, as in "sum of float32".
 func (r *Reducer) String() string { return fmt.Sprintf("%v of %v", r.op, r.t) }
 
-const (
-	// blockSize is the granularity of the assembly kernels, in bytes.
-	blockSize = 64
-	// maxScalarTail is the longest partial block of a half type, in bytes, for which a scalar loop is faster than
-	// simdSum.tail.
-	maxScalarTail = 8
-)
+// blockSize is the granularity of the assembly kernels, in bytes.
+const blockSize = 64
 
 // simdSum sums any number of inputs in assembly, keeping the accumulators in vector registers.
 type simdSum struct {
