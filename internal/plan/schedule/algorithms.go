@@ -16,7 +16,8 @@ type Shape struct {
 	// it is nil, all ranks are on one rail. It is used only by hierarchical algorithms.
 	Rails []int
 	// Sites holds the sites of each rank as a path from the outermost to the innermost, such as "zone1/rack3". If it is
-	// nil, all ranks are in one site. It is used only by hierarchical-sites; see [SiteTree].
+	// nil, all ranks are in one site. It is used only by hierarchical-sites, for which see [SiteTree], and by
+	// [Shape.ChainOfHosts]. Either all paths start with [TimedSite], or none does.
 	Sites []string
 	// Shared reports whether the ranks of each host share memory. It determines the routes of their
 	// messages (see [Shape.Mixed]).
@@ -31,11 +32,22 @@ type Shape struct {
 	paths    *SiteTree
 }
 
+// TimedSite starts the name of a site that is known only from round trips. The next run of the job may find other sites.
+const TimedSite = "timed-"
+
 // Mixed reports whether the messages between the ranks of a host bypass the transport and travel
 // through shared memory. That depends on the hosts, and not on the algorithm.
 func (s *Shape) Mixed() bool {
 	someHostHasSeveralRanks := s.Hosts != nil && len(s.Hosts) < s.Ranks
 	return s.Shared && someHostHasSeveralRanks
+}
+
+// rootPosition returns the position of the root in s.Order.
+func (s *Shape) rootPosition() int {
+	if s.Order == nil {
+		return s.Root
+	}
+	return slices.Index(s.Order, s.Root)
 }
 
 // noRank stands for a neighbor that does not exist.
@@ -110,7 +122,7 @@ var algorithms = map[Collective]map[string]algorithm{
 			version:      1,
 			steps:        hierarchicalSteps,
 			chunks:       hierarchicalChunks,
-			prepare:      checkSites,
+			prepare:      checkHosts,
 			followsSites: true,
 			partial:      true,
 			scratch:      siteScratch,
@@ -132,7 +144,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"hierarchical-sites": {
 			version:      1,
 			steps:        hierarchicalReduceScatterSteps,
-			prepare:      checkSites,
+			prepare:      checkHosts,
 			followsSites: true,
 			partial:      true,
 			scratch:      siteScratch,
@@ -155,7 +167,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"hierarchical-sites": {
 			version:      1,
 			steps:        hierarchicalAllGatherSteps,
-			prepare:      checkSites,
+			prepare:      checkHosts,
 			followsSites: true,
 			scratch:      siteScratch,
 		},
@@ -164,12 +176,12 @@ var algorithms = map[Collective]map[string]algorithm{
 		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk, inOrder: true},
 		"binomial":          {version: 1, steps: binomialBroadcastSteps, chunks: oneChunk, inOrder: true},
 		"scatter-allgather": {version: 1, steps: scatterAllGatherSteps},
-		"double-tree":       {version: 1, steps: doubleTreeBroadcastSteps, chunks: twoChunks},
+		"double-tree":       {version: 2, steps: doubleTreeBroadcastSteps, chunks: twoChunks},
 		"direct":            {version: 2, steps: flatBroadcastSteps, chunks: oneChunk},
-		"hierarchical":      {version: 2, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
+		"hierarchical":      {version: 3, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 
-		"hierarchical-pairwise": {version: 1, steps: hostPairwiseBroadcastSteps, chunks: relayedChunks, prepare: checkHosts},
-		"hierarchical-flat":     {version: 1, steps: hostFlatBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
+		"hierarchical-pairwise": {version: 2, steps: hostPairwiseBroadcastSteps, chunks: relayedChunks, prepare: checkHosts},
+		"hierarchical-flat":     {version: 2, steps: hostFlatBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 	},
 	Reduce: {
 		"ring":        {version: 1, steps: ringReduceSteps, partial: true},
@@ -180,7 +192,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct":      {version: 2, steps: pairwiseReduceSteps},
 		"direct-flat": {version: 1, steps: flatReduceSteps, chunks: oneChunk},
 		"hierarchical": {
-			version: 1,
+			version: 2,
 			steps:   hierarchicalReduceSteps,
 			chunks:  chunkPerShard,
 			prepare: checkHosts,
@@ -188,8 +200,8 @@ var algorithms = map[Collective]map[string]algorithm{
 			scratch: hierarchicalScratch,
 		},
 
-		"hierarchical-pairwise": hostMeshReduction(1, hostPairwiseReduceSteps, relayedChunks),
-		"hierarchical-flat":     hostMeshReduction(1, hostFlatReduceSteps, chunkPerShard),
+		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseReduceSteps, relayedChunks),
+		"hierarchical-flat":     hostMeshReduction(2, hostFlatReduceSteps, chunkPerShard),
 	},
 	Gather: {
 		"flat":     {version: 1, steps: flatGatherSteps, inOrder: true},
@@ -255,6 +267,10 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 // setUpHierarchy sets what the steps of all ranks of a hierarchical algorithm have in common.
 func (sch *Schedule) setUpHierarchy() {
 	s := &sch.Shape
+	if sch.Collective.Rooted() {
+		s.Hosts = s.ChainOfHosts(sch.Collective)
+		s.Sites = nil // they have no other effect
+	}
 	s.sharding = NewSharding(s)
 
 	s.paths = newSiteTree(s.Hosts, s.Sites)
@@ -314,7 +330,8 @@ func (sch *Schedule) normalizeShape() error {
 
 // normalizeHosts is the part of normalizeShape that concerns the hosts.
 func (sch *Schedule) normalizeHosts() error {
-	if !sch.followsSites {
+	hasChainOfHosts := sch.prepare != nil && sch.Collective.Rooted()
+	if !sch.followsSites && !hasChainOfHosts {
 		sch.Sites = nil
 	}
 	if sch.prepare != nil {

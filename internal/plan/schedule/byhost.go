@@ -18,14 +18,13 @@ func byHostReduceScatterSteps(r int, s *Shape) []Step {
 // appendReduceByHost is like appendRingReduce.
 func (p *hostPosition) appendReduceByHost(steps []Step) []Step {
 	for _, v := range p.reductionVisits() {
-		steps = p.appendHopByHost(steps, v.hop, v.ringChunk)
+		steps = p.appendHopByHost(steps, v.hop, v.number, v.holder)
 	}
 	return steps
 }
 
 // appendHopByHost is like appendCollect.
-func (p *hostPosition) appendHopByHost(steps []Step, h hop, chunk ringChunk) []Step {
-	c := chunk.number
+func (p *hostPosition) appendHopByHost(steps []Step, h hop, c, destination int) []Step {
 	steps = p.appendPartial(steps, hop{owner: h.owner}, c)
 
 	isOwner := p.rank == h.owner
@@ -41,7 +40,7 @@ func (p *hostPosition) appendHopByHost(steps []Step, h hop, chunk ringChunk) []S
 	case isOwner:
 		steps = append(steps, Step{Finish, -1, c, c + 1})
 	}
-	return p.appendHandOver(steps, h.owner, chunk.holder, c)
+	return p.appendHandOver(steps, h.owner, destination, c)
 }
 
 // ringByHost returns the algorithm for one of the step functions in this file. A host can reduce its own inputs

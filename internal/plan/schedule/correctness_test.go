@@ -3,6 +3,7 @@ package schedule_test
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -132,5 +133,33 @@ func TestRingsAndExchangesReduceAlike(t *testing.T) {
 			assert.Equal(t, resultOf(c, "ring", ranks), resultOf(c, "pairwise-rotated", ranks), "%v on %+v", c, ranks)
 			assert.Equal(t, resultOf(c, "hierarchical-by-host", hosts), resultOf(c, "hierarchical-pairwise", hosts), "%v on %+v", c, hosts)
 		}
+
+		// The plans of a Reduce have different numbers of chunks, but reduce all of them in one order.
+		rooted := unevenShape(n)
+		rooted.Root = rng.IntN(n)
+		var sums []string
+		for _, name := range []string{"hierarchical", "hierarchical-pairwise", "hierarchical-flat"} {
+			result := resultOf(schedule.Reduce, name, rooted)
+			sums = append(sums, strings.FieldsFunc(result, func(r rune) bool { return strings.ContainsRune("[ ]", r) })...)
+		}
+		assert.Len(t, slices.Compact(sums), 1, "%+v", rooted)
+	}
+}
+
+func TestChainOfHosts(t *testing.T) {
+	for _, tt := range []struct {
+		sites             string // of hosts with one rank each
+		root              int
+		broadcast, reduce []int
+	}{
+		{sites: "a a a a", root: 2, broadcast: []int{2, 3, 0, 1}, reduce: []int{1, 0, 3, 2}},
+		{sites: "a a a b b b", root: 1, broadcast: []int{1, 2, 0, 3, 4, 5}, reduce: []int{5, 4, 3, 0, 2, 1}},
+		{sites: "a/x a/y a/y b/x a/x", root: 2, broadcast: []int{2, 1, 4, 0, 3}, reduce: []int{3, 0, 4, 1, 2}},
+		{sites: "timed-a timed-b timed-a timed-b", root: 1, broadcast: []int{1, 3, 2, 0}, reduce: []int{0, 3, 2, 1}},
+	} {
+		s := schedule.Shape{Root: tt.root, Sites: strings.Fields(tt.sites)}
+		s.Hosts = plantest.HostsOf(len(s.Sites), 1)
+		assert.Equal(t, tt.broadcast, slices.Concat(s.ChainOfHosts(schedule.Broadcast)...), "%+v", tt)
+		assert.Equal(t, tt.reduce, slices.Concat(s.ChainOfHosts(schedule.Reduce)...), "%+v", tt)
 	}
 }

@@ -56,6 +56,15 @@ func doubleTreeBroadcastSteps(r int, s *Shape) []Step {
 	return steps
 }
 
+// DoubleTreeHops returns the hops of a chain that takes as long to fill as the trees of a Broadcast on so many ranks.
+// The root sends a window of four messages to the first tree before it turns to the second, and a rank passes each
+// message to two children. After the root has finished, the second tree thus needs the time of five more messages
+// for its first two levels, and of two for each further level.
+func DoubleTreeHops(ranks int) int {
+	levels := bits.Len(uint(ranks - 1))
+	return 2*levels + 2
+}
+
 func twoChunks(*Shape) int { return 2 }
 
 // A binaryTree places consecutive ranks at the positions 1 to size of a binary search tree. Of any

@@ -125,12 +125,11 @@ func numberParts(s *Shape, rings []hostRing) Division {
 	return Divide(s.Ranks, extra)
 }
 
-// hierarchicalBroadcastSteps scatters the shards within the root's host and pipelines each along a
-// chain of hosts. Each shard is one chunk.
+// hierarchicalBroadcastSteps scatters the shards within the root's host and pipelines each along
+// [Shape.ChainOfHosts]. Each shard is one chunk.
 func hierarchicalBroadcastSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rootHost := positionOf(s.Root, s).host
-	hostsVisited := (p.host - rootHost + len(s.Hosts)) % len(s.Hosts)
+	hostsVisited := p.host
 
 	var steps []Step
 	for shard := range p.Shards() {
@@ -140,15 +139,15 @@ func hierarchicalBroadcastSteps(r int, s *Shape) []Step {
 }
 
 // hierarchicalReduceSteps is the reverse of hierarchicalBroadcastSteps. It pipelines each shard along
-// a chain of hosts that ends at the root's, where the shard's owner passes it to the root.
+// a chain of hosts that ends at the root's, where the shard's owner passes it to the root. Like byHostSteps, it
+// reduces the inputs of each host first, and so computes the same bits as the other hierarchical algorithms.
 func hierarchicalReduceSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	firstHost := positionOf(s.Root, s).host + 1
-	hostsVisited := (p.host - firstHost + len(s.Hosts)) % len(s.Hosts)
+	hostsVisited := p.host
 
 	var steps []Step
 	for shard := range p.Shards() {
-		steps = p.appendCollect(steps, p.hop(shard, hostsVisited), shard, s.Root)
+		steps = p.appendHopByHost(steps, p.hop(shard, hostsVisited), shard, s.Root)
 	}
 	return steps
 }

@@ -5,9 +5,10 @@ package schedule
 // of hosts.
 //
 // All of them first reduce the inputs within each host, and then the partial results of the hosts. Most add
-// these partial results starting with host 0. The pairwise AllReduce and ReduceScatter instead start with the
-// host after the one that finishes the chunk, as byHostSteps does. Do not change these orders: the tuner
-// switches between plans with the same order, and relies on them to compute the same bits.
+// these partial results starting with host 0, which in a Reduce is the first of [Shape.ChainOfHosts]. The pairwise
+// AllReduce and ReduceScatter instead start with the host after the one that finishes the chunk, as byHostSteps
+// does. Do not change these orders: the tuner switches between plans with the same order, and relies on them to
+// compute the same bits.
 
 // hostPairwiseSteps implements AllReduce with the chunks and the bytes of hierarchicalSteps.
 func hostPairwiseSteps(r int, s *Shape) []Step {
@@ -40,7 +41,7 @@ func (p *hostPosition) relayOf(c, rootHost int) (shard, relay int) {
 // hostPairwiseBroadcastSteps scatters each shard over the other hosts, which then exchange their chunks.
 func hostPairwiseBroadcastSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rootHost := positionOf(s.Root, s).host
+	rootHost := s.hostOf(s.Root)
 
 	var steps []Step
 	for c := range relayedChunks(s) {
@@ -63,7 +64,7 @@ func hostPairwiseBroadcastSteps(r int, s *Shape) []Step {
 // hostPairwiseReduceSteps is the reverse of hostPairwiseBroadcastSteps.
 func hostPairwiseReduceSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rootHost := positionOf(s.Root, s).host
+	rootHost := s.hostOf(s.Root)
 
 	var steps, toRoot []Step
 	for c := range relayedChunks(s) {
@@ -94,7 +95,7 @@ func hostFlatSteps(r int, s *Shape) []Step {
 // hostFlatBroadcastSteps sends each shard from the root's host directly to all others.
 func hostFlatBroadcastSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rootHost := positionOf(s.Root, s).host
+	rootHost := s.hostOf(s.Root)
 
 	var steps []Step
 	for shard := range p.Shards() {
@@ -106,7 +107,7 @@ func hostFlatBroadcastSteps(r int, s *Shape) []Step {
 // hostFlatReduceSteps is the reverse of hostFlatBroadcastSteps.
 func hostFlatReduceSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rootHost := positionOf(s.Root, s).host
+	rootHost := s.hostOf(s.Root)
 
 	var steps []Step
 	for shard, owner := range p.Owners[rootHost] {

@@ -3,6 +3,7 @@ package schedule
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // A hostPosition locates a rank among the hosts.
@@ -16,8 +17,7 @@ type hostPosition struct {
 }
 
 func positionOf(r int, s *Shape) hostPosition {
-	// checkHosts guarantees a match.
-	host := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) })
+	host := s.hostOf(r)
 	return hostPosition{
 		Shape:    s,
 		Sharding: s.sharding,
@@ -28,9 +28,41 @@ func positionOf(r int, s *Shape) hostPosition {
 	}
 }
 
+// hostOf returns the index in s.Hosts of the host of rank r. checkHosts guarantees that there is one.
+func (s *Shape) hostOf(r int) int {
+	return slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) })
+}
+
 // hostAt returns the host at distance d around the ring, for d >= -len(p.Hosts).
 func (p *hostPosition) hostAt(d int) int {
 	return (p.host + d + len(p.Hosts)) % len(p.Hosts)
+}
+
+// ChainOfHosts returns s.Hosts in the order in which the data of c, a Broadcast or a Reduce, passes through them. All
+// hierarchical algorithms of these collectives number the hosts in this order, and reduce in it.
+//
+// A Broadcast starts at the root's host and follows the ring, but visits all hosts of a site before it leaves that
+// site. For example, if hosts 0 to 2 are in one site and hosts 3 to 5 in another, a Broadcast from host 1 takes the
+// path 1, 2, 0, 3, 4, 5. The ring alone would cross between the sites a second time, from host 5 to host 0.
+//
+// A Reduce takes the reverse path. It ignores a [TimedSite], because its result must be the same in every run.
+func (s *Shape) ChainOfHosts(c Collective) [][]int {
+	sites := s.Sites
+	if c.Reduces() && sites != nil && strings.HasPrefix(sites[0], TimedSite) {
+		sites = nil
+	}
+
+	// The members of each site are in the order of their first hosts, so the root's host stays first.
+	ring := rotated(s.Hosts, s.hostOf(s.rootPosition()))
+	chain := make([][]int, len(ring))
+	for i, host := range newSiteTree(ring, sites).root.appendHosts(nil) {
+		chain[i] = ring[host]
+	}
+
+	if c.Reduces() {
+		slices.Reverse(chain)
+	}
+	return chain
 }
 
 // LargestHost returns the number of ranks on the largest host.
@@ -51,8 +83,8 @@ func TwoRanksPerHost(n int) [][]int {
 	return hosts
 }
 
-// checkHosts verifies that s.Hosts lists every rank once, ascending within each host. It sets
-// s.Ranks.
+// checkHosts verifies that s.Hosts lists every rank once, ascending within each host, and that the rails and
+// sites are those of as many ranks. It sets s.Ranks.
 func checkHosts(s *Shape) error {
 	ranks := 0
 	for _, host := range s.Hosts {
@@ -79,6 +111,9 @@ func checkHosts(s *Shape) error {
 	}
 	if s.Rails != nil && len(s.Rails) != ranks {
 		return fmt.Errorf("schedule: got the rails of %d ranks, want %d", len(s.Rails), ranks)
+	}
+	if s.Sites != nil && len(s.Sites) != ranks {
+		return fmt.Errorf("schedule: got the sites of %d ranks, want %d", len(s.Sites), ranks)
 	}
 	s.Ranks = ranks
 	return nil

@@ -25,5 +25,5 @@ func rotatedReduceScatterSteps(r int, s *Shape) []Step {
 	return append(steps, Step{Finish, -1, r, r + 1})
 }
 
-// rotated returns a copy of ranks that starts at the given index and wraps around.
-func rotated(ranks []int, first int) []int { return slices.Concat(ranks[first:], ranks[:first]) }
+// rotated returns a copy of list that starts at the given index and wraps around.
+func rotated[T any](list []T, first int) []T { return slices.Concat(list[first:], list[:first]) }

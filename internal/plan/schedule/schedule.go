@@ -31,7 +31,7 @@ func (sch *Schedule) Steps(rank int) []Step {
 
 	// Run the algorithm on positions in Order, and convert the result back to ranks.
 	shape := sch.Shape
-	shape.Root = slices.Index(sch.Order, sch.Root)
+	shape.Root = sch.rootPosition()
 	position := slices.Index(sch.Order, rank)
 	steps := sch.steps(position, &shape)
 	return reordered(sch.Collective, steps, sch.Order)
@@ -84,7 +84,13 @@ func (sch *Schedule) ChunksPerRound() int {
 
 // OneWayHops returns the number of hops between hosts if the data flows once along a chain, as it may in a
 // Broadcast, a Reduce or a Scan. It returns 0 for all other plans. Ranks that share no memory count as hosts.
+//
+// The trees of a Broadcast count as a chain of [DoubleTreeHops].
 func (sch *Schedule) OneWayHops() int {
+	if sch.Name == "double-tree" && sch.Collective.Rooted() {
+		return DoubleTreeHops(sch.Ranks)
+	}
+
 	isChain := sch.Name == "chain" || sch.Name == "hierarchical"
 	if isOneWay := sch.Collective.Rooted() || sch.Collective.Prefix(); !isChain || !isOneWay {
 		return 0

@@ -1,7 +1,6 @@
 package schedule
 
 import (
-	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -86,6 +85,17 @@ func newSiteTree(hosts [][]int, sites []string) *SiteTree {
 	t.locate(t.root, place{period: 1})
 	t.flat = !slices.ContainsFunc(t.places, place.isOnSeveralRings)
 	return t
+}
+
+// appendHosts appends the hosts in s, member by member.
+func (s *site) appendHosts(hosts []int) []int {
+	if s.members == nil {
+		return append(hosts, s.host)
+	}
+	for _, member := range s.members {
+		hosts = member.appendHosts(hosts)
+	}
+	return hosts
 }
 
 // locate sets the places of the hosts in s, which is itself at the given place.
@@ -270,17 +280,6 @@ func (t *SiteTree) distribution(p *passage, c ringChunk, host int) {
 		}
 		lane = laneAfter(visited)
 	}
-}
-
-// checkSites is like checkHosts, but also verifies s.Sites.
-func checkSites(s *Shape) error {
-	if err := checkHosts(s); err != nil {
-		return err
-	}
-	if s.Sites != nil && len(s.Sites) != s.Ranks {
-		return fmt.Errorf("schedule: got the sites of %d ranks, want %d", len(s.Sites), s.Ranks)
-	}
-	return nil
 }
 
 // A Transfer is a message between the owners of a shard.

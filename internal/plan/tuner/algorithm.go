@@ -279,7 +279,6 @@ const maxHierarchicalLocal = 64
 func (a *algorithm) hierarchicalExclusion(q *Query) string {
 	oneRankPerHost := len(q.Hosts) == q.Ranks
 	requested := q.Algorithm == a.name
-	broadcasts := q.Collective.Rooted() && q.Collective.Replicates()
 	switch {
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "requires consecutive ranks on each host"
@@ -293,12 +292,25 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 		return "has no advantage within one machine"
 	case a.hostMesh && q.Bytes <= maxScalarsBytes && !requested: // its rivals run as steps, which take less CPU time
 		return fmt.Sprintf("has no advantage for up to %d bytes", maxScalarsBytes)
-	case oneRankPerHost && (!broadcasts || a.name == HierarchicalFlat) && !requested:
-		// With one rank per host, the plan would be the same as that of ring, pairwise or flat. The exceptions are
-		// the chain and the pairwise exchange of a Broadcast, which exist only as hierarchical plans.
+	case oneRankPerHost && !a.suitsOneRankPerHost(q) && !requested:
 		return "has no advantage with one rank per host"
 	}
 	return ""
+}
+
+// suitsOneRankPerHost reports whether the hierarchical algorithm a offers anything if each host has one rank. Most
+// then have the same plan as Ring, Pairwise or Flat. But only Hierarchical has a chain that starts or ends at any
+// root, and only HierarchicalPairwise an exchange in which the root sends or receives a single copy of the buffer.
+func (a *algorithm) suitsOneRankPerHost(q *Query) bool {
+	switch {
+	case !q.Collective.Rooted():
+		return false
+	case q.Collective.Reduces():
+		// HierarchicalFlat counts too, because it has the bits of the other two. A small call is left to the
+		// algorithms that run as steps.
+		return q.Ranks > 2 && q.Bytes > program.MaxSmall
+	}
+	return a.name != HierarchicalFlat
 }
 
 // orderExclusion is the part of exclusionReason that concerns the reduction order.

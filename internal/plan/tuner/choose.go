@@ -53,7 +53,7 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 	s := selection{index: best, plan: q.plan(chosen.Algorithm)}
 	link := q.Network.links[0]
 	if !q.explicit() {
-		s, link = p.refine(&q, s, candidates)
+		s, link = p.refine(&q, s, candidates, assumed)
 	}
 	best = s.index
 	chosen = candidates[best]
@@ -77,8 +77,9 @@ type selection struct {
 
 // refine adapts s, which is the best algorithm on the assumed networks, to the sites and to the measured round
 // trips. Known sites may change the order of a reduction, because they are the same in every run. Round trips
-// may not; see order.go. refine also returns the link between hosts that its choice assumes.
-func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selection, Link) {
+// may not; see order.go. assumed is the ranking that has selected s. refine also returns the link between hosts
+// that its choice assumes.
+func (p *Profile) refine(q *Query, s selection, candidates []Candidate, assumed *ranking) (selection, Link) {
 	network := q.Network
 	sites := indexOf(HierarchicalSites)
 	mayFollowSites := candidates[sites].Excluded == "" && !q.hasMeasuredSites()
@@ -94,7 +95,7 @@ func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selecti
 
 	// Timings may choose only among the plans with the same result.
 	network = network.cautious
-	plans := q.plansWithResultOf(s.index, candidates)
+	plans := q.plansWithResultOf(assumed.orderToKeep(s.index), candidates)
 	s.index = p.bestOn(network, *q, plans)
 	s.plan = plans[s.index]
 
@@ -140,6 +141,9 @@ func (p *Profile) bestOn(cautious *Network, q Query, plans []string) int {
 		if plan != "" {
 			r.add(i)
 		}
+	}
+	if q.Collective.Rooted() {
+		return r.spareUplinks(r.best())
 	}
 	return r.preferBusyRing(r.best())
 }

@@ -1,6 +1,9 @@
 package tuner
 
-import "github.com/ringo-ccl/ringo/internal/plan/program"
+import (
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
 
 // This file has the cost of each algorithm. Most are the sum of three terms:
 //
@@ -18,7 +21,15 @@ const (
 	pipelinedMessage = 128 << 10
 	// pipelinedWindow is the number of bytes of a chunk that a rank sends before it turns to the next.
 	pipelinedWindow = 1 << 20
+	// messagesPerWindow is the number of messages in such a window.
+	messagesPerWindow = 4
 )
+
+// messageOf returns the size of the messages in which the pipeline sends a chunk of so many bytes. It aims for one
+// window per chunk.
+func messageOf(chunk int64) int64 {
+	return min(max(chunk/messagesPerWindow, pipelinedMessage), pipelinedWindow/messagesPerWindow, chunk)
+}
 
 // direct estimates two barriers, between which each rank reads n bytes and writes n bytes. That is
 // what AllReduce does: n/P from every source and to every result.
@@ -186,7 +197,7 @@ func (e *estimate) chain() int64 {
 	}
 	if c.Rooted() || (c.Prefix() && e.ranks > 1) { // one pass
 		// Each host between the ends receives the first message in full before it sends anything.
-		fill := max(e.hosts-2, 0) * e.hopTime(min(e.n/4, pipelinedMessage, e.chainMessage(e.n)))
+		fill := max(e.hosts-2, 0) * e.hopTime(min(e.n/4, pipelinedMessage, e.chainMessage(e.n, e.hosts-1)))
 		return e.ranks*e.hopLatency() + fill + e.transferTime(e.n) + reduction
 	}
 
@@ -206,9 +217,9 @@ func (e *estimate) chain() int64 {
 	return latency + e.transferTime(moved) + reduction
 }
 
-// chainMessage returns the largest message in which so many bytes pass along a chain of all hosts.
-func (e *estimate) chainMessage(bytes int64) int64 {
-	return int64(program.ChainMessage(int(bytes), int(e.hosts-1), e.q.Path.MessageCost()))
+// chainMessage returns the largest message in which so many bytes pass along a chain of hops.
+func (e *estimate) chainMessage(bytes, hops int64) int64 {
+	return int64(program.ChainMessage(int(bytes), int(hops), e.q.Path.MessageCost()))
 }
 
 // hierarchical estimates the rings or chains of hosts, which take H-1 rounds per phase. The work
@@ -221,12 +232,7 @@ func (e *estimate) hierarchical() int64 {
 	if e.q.Collective.Rooted() {
 		// In a Broadcast or a Reduce, a shard is one chunk, whose first message passes through all hosts.
 		chunks = 1
-		message = min(e.n/e.local, 2*pipelinedMessage)
-		if !e.q.orderAffectsResult() {
-			// The estimate of a Reduce that rounds stays pessimistic. No plan with few rounds computes the same
-			// bits as this chain, so the round trips could not correct the choice on a slow network.
-			message = min(message, e.chainMessage(e.n/e.local))
-		}
+		message = min(messageOf(e.n/e.local), e.chainMessage(e.n/e.local, e.hosts-1))
 		perPhase += (e.hosts - 2) * e.hopTime(message)
 	}
 	return e.withLocalWork(e.localPhases()*perPhase, chunks, message)
@@ -313,6 +319,15 @@ func (e *estimate) binomial() int64 {
 // up them. In each phase, the first message crosses log P levels, and a rank exchanges n/2 bytes with
 // each of its two children.
 func (e *estimate) doubleTree() int64 {
+	levels := rounds(e.ranks)
+	if e.q.Collective.Rooted() && e.multiHost {
+		hops := int64(schedule.DoubleTreeHops(e.q.Ranks))
+		message := min(messageOf(e.n/2), e.chainMessage(e.n, hops))
+		missing := max(messagesPerWindow*message-e.n/2, 0) // from a window, if each half is shorter
+		fill := (hops-1)*message - missing
+		return levels*e.roundLatency(2) + e.hopTime(fill) + e.transferTime(e.n)
+	}
+
 	phases := int64(1)
 	if e.q.Collective.Reduces() {
 		phases = 2
@@ -320,8 +335,7 @@ func (e *estimate) doubleTree() int64 {
 
 	message := min(e.n/2, pipelinedMessage)
 	perLevel := e.roundLatency(2) + e.hopTime(message)
-	latency := phases * rounds(e.ranks) * perLevel
-	return latency + e.transferTime(phases*e.n) + e.reduceTimeIfAny(e.n)
+	return phases*levels*perLevel + e.transferTime(phases*e.n) + e.reduceTimeIfAny(e.n)
 }
 
 // scatterAllGather estimates one round of P-1 messages and a ring of P-1 rounds. The root sends

@@ -54,7 +54,7 @@ func newEstimate(p *Profile, q *Query, betweenHosts Link) *estimate {
 // cost returns the estimated time of a, whose slowest link is busy for networkNS.
 func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	if a.followsRing() {
-		e = e.betweenNeighbors()
+		e = e.betweenNeighbors(a.name)
 	}
 
 	q := e.q
@@ -73,12 +73,14 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 // betweenNeighbors returns a copy of e for an algorithm that sends only between neighbors on the ring of hosts.
 // Most such hops stay within a site, so the copy has the mean latency of these hops instead of that between the
 // farthest hosts.
-func (e *estimate) betweenNeighbors() *estimate {
+func (e *estimate) betweenNeighbors(algorithm string) *estimate {
 	n := e.q.Network
-	savedPerNearHop := max(e.link.LatencyNS-n.nearLatencyNS, 0)
-
 	near := *e
-	near.link.LatencyNS -= savedPerNearHop * n.nearHops / e.hosts
+	if n.nearDomains != nil {
+		nearHops, hops := n.hops(e.q, algorithm)
+		savedPerNearHop := max(e.link.LatencyNS-n.nearLatencyNS, 0)
+		near.link.LatencyNS -= savedPerNearHop * nearHops / hops
+	}
 	return &near
 }
 
@@ -86,7 +88,7 @@ func (e *estimate) betweenNeighbors() *estimate {
 // data takes at least one latency. The pipeline then hides the ring's latencies, so the ring is faster than its
 // estimate, which includes them.
 func (e *estimate) ringIsBusy() bool {
-	return e.crossingTime(int64(e.q.Bytes)/e.hosts) >= e.betweenNeighbors().link.LatencyNS
+	return e.crossingTime(int64(e.q.Bytes)/e.hosts) >= e.betweenNeighbors(Ring).link.LatencyNS
 }
 
 // networkTime returns the time that the slowest link needs for the algorithm.

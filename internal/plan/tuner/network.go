@@ -23,8 +23,9 @@ type Network struct {
 
 	// links lists the links that may connect two hosts, the most typical first.
 	links []Link
-	// Of the hops around the ring of hosts, nearHops stay within a site. Their latency is at most nearLatencyNS.
-	nearHops, nearLatencyNS int64
+	// The latency within each of nearDomains is at most nearLatencyNS. If it is nil, all hosts may be far apart.
+	nearDomains   Uplink
+	nearLatencyNS int64
 
 	// cautious is the result of newCautious, or nil. It depends on measured round trips, and so does the field
 	// sites if sites.timed is set. All other fields are the same in every run.
@@ -33,10 +34,10 @@ type Network struct {
 
 // A level divides the ranks into domains, such as NICs or racks.
 type level struct {
-	domains   Uplink
-	psPerByte int64 // of one link; 0 means the rate of the Link between hosts
-	links     int64 // parallel links of each domain
-	suspected bool  // the tuner only guesses that these links exist; see newCautious
+	domains   Uplink // nil for the two halves of the ring; see Network.domainsOf
+	psPerByte int64  // of one link; 0 means the rate of the Link between hosts
+	links     int64  // parallel links of each domain
+	suspected bool   // the tuner only guesses that these links exist; see newCautious
 }
 
 // NewNetwork returns the network of the group that q describes. hosts lists the ranks of each host,
@@ -89,17 +90,25 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 		n.links = q.Path.assumedLinks(p.Network)
 		n.cautious = n.newCautious(q, p.Network)
 		if len(q.Uplinks) > 0 { // hosts within one zone or rack are close, however far apart the zones are
-			n.setNearHops(q.Uplinks[0], cloudLink.LatencyNS)
+			n.nearDomains = q.Uplinks[0]
+			n.nearLatencyNS = cloudLink.LatencyNS
 		}
 	}
 	return n
 }
 
-// setNearHops records that the latency within each of the domains is at most latencyNS.
-func (n *Network) setNearHops(domains Uplink, latencyNS int64) {
-	crossings := sites.Crossings(SitesOfHosts(domains, n.hosts))
-	n.nearHops = int64(len(n.hosts) - crossings)
-	n.nearLatencyNS = latencyNS
+// hops returns the number of hops around the ring of hosts, and how many of them stay within one of n.nearDomains,
+// which must not be nil. If the named algorithm runs q along a chain of hosts, it counts the hops of that chain.
+func (n *Network) hops(q *Query, algorithm string) (near, all int64) {
+	if algorithm != Hierarchical || !q.Collective.Rooted() {
+		crossings := sites.Crossings(SitesOfHosts(n.nearDomains, n.hosts))
+		return int64(len(n.hosts) - crossings), int64(len(n.hosts))
+	}
+
+	shape := n.Shape(algorithm, q.Root)
+	chain := SitesOfHosts(n.nearDomains, shape.ChainOfHosts(q.Collective))
+	crossings := len(slices.Compact(chain)) - 1
+	return int64(len(n.hosts) - 1 - crossings), int64(len(n.hosts) - 1)
 }
 
 // setMeasuredLevels sets the levels and the latency of n from the tiers of a profile. nics and rails are the
@@ -166,12 +175,9 @@ func consecutiveHosts(sizes []int) [][]int {
 
 // Shape returns the parameters with which the named algorithm runs on n.
 func (n *Network) Shape(algorithm string, root int) schedule.Shape {
-	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Shared: n.shared}
+	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Sites: n.sites.paths, Shared: n.shared}
 	if algorithm == Ring || algorithm == HalvingDoubling || algorithm == pairwiseRotated {
 		s.Order = n.order // these send their largest messages to neighbors, or reduce like the ring
-	}
-	if algorithm == HierarchicalSites {
-		s.Sites = n.sites.paths
 	}
 	return s
 }
@@ -207,14 +213,15 @@ func (n *Network) load(q *Query, algorithm string, link Link) load {
 
 	var l load
 	for _, level := range n.levels {
-		domains := slices.Max(level.domains) + 1
+		domains := n.domainsOf(level, q)
+		count := slices.Max(domains) + 1
 		c := counter{
 			loadKey: key,
 			cache:   q.Sends,
 			shape:   n.Shape(algorithm, key.root),
-			domains: level.domains,
-			out:     make([]int64, domains),
-			in:      make([]int64, domains),
+			domains: domains,
+			out:     make([]int64, count),
+			in:      make([]int64, count),
 		}
 		if n.shared {
 			c.hostOf = n.hostOf
@@ -224,6 +231,29 @@ func (n *Network) load(q *Query, algorithm string, link Link) load {
 	}
 	n.loads[key] = l
 	return l
+}
+
+// domainsOf returns the domains of l for a call of q's kind.
+//
+// The halves of the ring stand for an uplink that may be anywhere. If the call has a root, the first half starts at
+// the root's host. A tree crosses a fixed boundary more often from some roots than from others, so that such roots
+// would get different plans on a network whose hosts are all alike.
+func (n *Network) domainsOf(l level, q *Query) Uplink {
+	if l.domains != nil {
+		return l.domains
+	}
+
+	first := 0
+	if q.Collective.Rooted() {
+		first = n.hostOf[q.Root]
+	}
+	hosts := len(n.hosts)
+	halves := make(Uplink, n.ranks)
+	for rank, host := range n.hostOf {
+		distance := (host - first + hosts) % hosts
+		halves[rank] = 2 * distance / hosts
+	}
+	return halves
 }
 
 // A loadKey holds everything that the traffic depends on, except for the size.

@@ -19,7 +19,7 @@ const (
 //   - A call that reduces nothing, or whose result is the same in any order, may use any eligible algorithm.
 //   - An AllReduce or ReduceScatter of more than program.MaxSmall bytes on three or more hosts may switch
 //     between Ring and pairwiseRotated, or between HierarchicalPairwise and hierarchicalByHost.
-//   - A Reduce may switch between HierarchicalPairwise and HierarchicalFlat.
+//   - A Reduce may switch among the hierarchical algorithms.
 //   - An algorithm that reduces in rank order may be replaced by any other that does.
 //   - Any other reduction keeps its algorithm.
 //
@@ -56,6 +56,6 @@ func (q *Query) orderAffectsResult() bool { return q.Collective.Reduces() && !q.
 
 // sameResult reports whether the usual plans of a and b compute the same bits for q.
 func (a *algorithm) sameResult(b *algorithm, q *Query) bool {
-	inHostOrder := a.hostMesh && b.hostMesh && q.Collective.Rooted()
+	inHostOrder := a.multiHost && b.multiHost && q.Collective.Rooted()
 	return a == b || (a.rankOrder && b.rankOrder) || inHostOrder || !q.orderAffectsResult()
 }

@@ -186,20 +186,14 @@ func (n *Network) newCautious(q *Query, rack Link) *Network {
 	cautious.loads = map[loadKey]load{}
 	cautious.links = path.timedLinks(rack)
 
-	uplink := path.Sites
-	if uplink == nil && len(q.Uplinks) == 0 {
-		uplink = make(Uplink, n.ranks)
-		for rank, host := range n.hostOf {
-			uplink[rank] = 2 * host / len(n.hosts)
-		}
-	}
-	if uplink != nil {
-		cautious.levels = append(slices.Clip(n.levels), level{domains: uplink, links: 1, suspected: true})
+	if path.Sites != nil || len(q.Uplinks) == 0 {
+		cautious.levels = append(slices.Clip(n.levels), level{domains: path.Sites, links: 1, suspected: true})
 	}
 
 	if path.Sites != nil {
 		near, _ := path.roundTrips()
-		cautious.setNearHops(path.Sites, min(near.Nanoseconds()/2, maxNS))
+		cautious.nearDomains = path.Sites
+		cautious.nearLatencyNS = min(near.Nanoseconds()/2, maxNS)
 	}
 	return &cautious
 }

@@ -57,11 +57,13 @@ func orderOf(t *testing.T, q tuner.Query, c schedule.Collective, bytes int) stri
 	switch {
 	case slices.Contains([]string{tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}, plan):
 		return "by rank"
+	case c == schedule.Reduce && strings.HasPrefix(plan, tuner.Hierarchical):
+		return "along the chain of hosts"
 	case plan == "pairwise-rotated", isRingOfHosts && len(q.Hosts) == q.Ranks:
 		return tuner.Ring
 	case isRingOfHosts:
 		return tuner.Hierarchical
-	case strings.HasSuffix(plan, "-by-host"), plan == tuner.HierarchicalFlat && c == schedule.Reduce:
+	case strings.HasSuffix(plan, "-by-host"):
 		return tuner.HierarchicalPairwise
 	}
 	return plan

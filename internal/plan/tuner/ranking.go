@@ -178,7 +178,7 @@ func (r *ranking) preferRing(best int) int {
 // gain little, and might lose much on a switch with small buffers.
 func (r *ranking) preferBusyRing(best int) int {
 	e := r.estimates[0]
-	if r.q.Collective.Rooted() || e.hosts <= 2 || !e.ringIsBusy() {
+	if e.hosts <= 2 || !e.ringIsBusy() {
 		return best
 	}
 
@@ -186,6 +186,46 @@ func (r *ranking) preferBusyRing(best int) int {
 	for i, a := range algorithms {
 		if r.competesAsRing(i) && e.networkTime(a.name) <= limit {
 			return i
+		}
+	}
+	return best
+}
+
+// spareUplinks takes the place of preferBusyRing in a call with a root. If the hosts are in several sites, it returns
+// the index of Hierarchical on two conditions: best needs the slowest link longer than that chain of hosts does, and
+// is no faster on the typical network. Otherwise it returns best. Such a plan would win only on a fast network, and
+// would lose by as much as it sends more if an uplink is slow.
+func (r *ranking) spareUplinks(best int) int {
+	chain := indexOf(Hierarchical)
+	hasSites := len(r.q.Uplinks) > 0 || r.q.Path.Sites != nil
+	if !hasSites || r.times[chain] == nil {
+		return best
+	}
+
+	e := r.estimates[0]
+	sendsMore := e.networkTime(algorithms[best].name) > tieLimit(e.networkTime(Hierarchical))
+	if sendsMore && r.times[chain][0] <= r.times[best][0] {
+		return chain
+	}
+	return best
+}
+
+// orderToKeep returns the index of the algorithm whose result the round trips must keep. That is best, except in a
+// Reduce for which the chain of hosts is faster than best on any of the networks.
+//
+// If the network turns out to be slow, only this chain is fast wherever the root is. If it turns out to be fast, the
+// round trips can replace the chain with HierarchicalPairwise or HierarchicalFlat, which lose little against best. A
+// small call keeps best, which may run as steps.
+func (r *ranking) orderToKeep(best int) int {
+	hasAlternative := r.times[indexOf(HierarchicalPairwise)] != nil
+	if !r.q.Collective.Rooted() || r.q.Bytes <= program.MaxSmall || !hasAlternative {
+		return best
+	}
+
+	chain := indexOf(Hierarchical)
+	for network, ns := range r.times[chain] {
+		if ns < r.times[best][network] {
+			return chain
 		}
 	}
 	return best

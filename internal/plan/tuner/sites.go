@@ -30,7 +30,7 @@ const minSiteShare = 128 << 10
 // there are, the smaller the sub-chunks must be. At this limit, they have 16 KiB.
 const maxSiteChunks = 256
 
-// A siteMap holds the sites that HierarchicalSites follows.
+// A siteMap holds the sites that HierarchicalSites and the chain of hosts follow.
 type siteMap struct {
 	paths []string // as in schedule.Shape.Sites; nil if there are no sites that would change the paths
 	lanes int      // see schedule.SiteTree.Lanes
@@ -64,6 +64,9 @@ func findSites(q *Query, hosts [][]int) siteMap {
 		return newSiteMap(nil, hosts)
 	}
 	measured.timed = measured.paths != nil
+	for rank, path := range measured.paths {
+		measured.paths[rank] = schedule.TimedSite + path
+	}
 	return measured
 }
 

@@ -47,6 +47,9 @@ func (c *counter) count() (chunks int) {
 	case c.algorithm == HierarchicalSites:
 		return c.sitePaths()
 	case c.algorithm == Hierarchical || c.algorithm == HierarchicalPairwise || c.algorithm == HierarchicalFlat:
+		if c.collective.Rooted() {
+			c.shape.Hosts = c.shape.ChainOfHosts(c.collective)
+		}
 		sh := schedule.NewSharding(&c.shape)
 		c.withinHosts(sh, 1)
 		if c.algorithm == Hierarchical {
@@ -178,11 +181,10 @@ func (c *counter) hostRing(sh *schedule.Sharding) (chunks int) {
 				c.send(from, to, inShard-partsOf(sh, host, shard), 0)
 			case c.collective.ReplicatesBlocks(): // all but the parts that start on the next host
 				c.send(from, to, 0, inShard-partsOf(sh, next, shard))
+			case next == 0: // a chain ends at the last host
 			case c.collective.Reduces():
-				if !slices.Contains(hosts[host], c.root) { // the chain ends at the root
-					c.send(from, to, 1, 0)
-				}
-			case !slices.Contains(hosts[next], c.root): // a Broadcast stops before it returns to the root
+				c.send(from, to, 1, 0)
+			default:
 				c.send(from, to, 0, 1)
 			}
 		}
