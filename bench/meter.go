@@ -16,7 +16,7 @@ import (
 // where those libraries require it:
 //
 //   - Operations that call AllReduce or Broadcast run only in place, and the others only out of place.
-//   - Reductions are sums, the root is rank 0, and there are no persistent requests.
+//   - Reductions are sums, and there are no persistent requests.
 //   - The first call is validated instead of the last one.
 //   - Unregistered buffers are ordinary Go slices.
 type Meter struct {
@@ -30,6 +30,7 @@ type Meter struct {
 // iteration counts are not scaled down for large sizes.
 type MeterConfig struct {
 	Type               reduce.Type
+	Root               int
 	Iterations, WarmUp int
 	Budget             time.Duration
 	Mode               Mode
@@ -60,6 +61,7 @@ type Sample struct {
 // NewMeter returns a Meter for one rank of g, which logs mismatches to log. The caller must close it.
 func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 	config := Config{
+		Root:       c.Root,
 		Iterations: c.Iterations,
 		WarmUp:     c.WarmUp,
 		Budget:     c.Budget,

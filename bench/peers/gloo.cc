@@ -127,10 +127,16 @@ void allreduce_buckets() {
   for (auto &work : started) work->wait();
 }
 
+void broadcast_from(int root) {
+  c10d::BroadcastOptions options;
+  options.rootRank = root;
+  group->broadcast(calls[0], options)->wait();
+}
+
 void *run(peer *, const job *j) {
   switch (j->operation) {
   case ALLGATHER: group->all_gather_single(output, input)->wait(); break;
-  case BROADCAST: group->broadcast(calls[0])->wait(); break;
+  case BROADCAST: broadcast_from(j->root); break;
   default: allreduce_buckets();
   }
   return j->out;

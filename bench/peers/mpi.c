@@ -133,18 +133,18 @@ static void *run(struct peer *p, const struct job *j) {
     else MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD);
     break;
   case FUSED: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
-  case REDUCE: MPI_Reduce(in, out, n, type, sum, 0, WORLD); break;
-  case BROADCAST: MPI_Bcast(out, n, type, 0, WORLD); break;
+  case REDUCE: MPI_Reduce(in, out, n, type, sum, j->root, WORLD); break;
+  case BROADCAST: MPI_Bcast(out, n, type, j->root, WORLD); break;
   case ALLGATHER: MPI_Allgather(in, own, type, out, own, type, WORLD); break;
   case ALLGATHERV: MPI_Allgatherv(in, own, type, out, j->counts, j->offsets, type, WORLD); break;
   case REDUCESCATTER: MPI_Reduce_scatter_block(in, out, own, type, sum, WORLD); break;
   case REDUCESCATTERV: MPI_Reduce_scatter(in, out, j->counts, type, sum, WORLD); break;
   case ALLTOALL: MPI_Alltoall(in, own, type, out, own, type, WORLD); break;
   case ALLTOALLV: MPI_Alltoallv(in, j->counts, j->offsets, type, out, j->recv_counts, j->recv_offsets, type, WORLD); break;
-  case GATHER: MPI_Gather(in, own, type, out, own, type, 0, WORLD); break;
-  case GATHERV: MPI_Gatherv(in, own, type, out, j->counts, j->offsets, type, 0, WORLD); break;
-  case SCATTER: MPI_Scatter(in, own, type, out, own, type, 0, WORLD); break;
-  case SCATTERV: MPI_Scatterv(in, j->counts, j->offsets, type, out, own, type, 0, WORLD); break;
+  case GATHER: MPI_Gather(in, own, type, out, own, type, j->root, WORLD); break;
+  case GATHERV: MPI_Gatherv(in, own, type, out, j->counts, j->offsets, type, j->root, WORLD); break;
+  case SCATTER: MPI_Scatter(in, own, type, out, own, type, j->root, WORLD); break;
+  case SCATTERV: MPI_Scatterv(in, j->counts, j->offsets, type, out, own, type, j->root, WORLD); break;
   case SCAN: MPI_Scan(in, out, n, type, sum, WORLD); break;
   case BARRIER: MPI_Barrier(WORLD); break;
   case PINGPONG: case LISTENER:

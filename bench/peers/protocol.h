@@ -7,6 +7,7 @@
  *
  * Arguments: [options] SIZE ...     SIZE takes K, M, G (binary)
  *   --collective NAME  the operation to measure at each SIZE (default allreduce)
+ *   --root N           the root rank of the operations that have one (default 0)
  *   --type NAME        float32 or bfloat16
  *   --mode NAME        latency or throughput
  *   --rewrite          rewrite the input before each iteration (untimed) and read the output
@@ -62,6 +63,7 @@ struct options {
   const char *control;
   enum operation operation;
   enum element element;
+  int root;
   int throughput, rewrite, huge;
   int warmup, iters;
   double budget; /* seconds */
@@ -73,6 +75,7 @@ struct options {
 struct job {
   enum operation operation;
   enum element element;
+  int root;
   size_t width;     /* bytes per element */
   size_t count;     /* length of in and out */
   size_t block;     /* count divided by the number of ranks */
@@ -207,6 +210,7 @@ static inline int common_option(struct options *o, int argc, char **argv, int *i
   if (!next) return 0;
   ++*i;
   if (!strcmp(a, "--collective")) { o->operation = (enum operation)one_of(operation_names, next); return 1; }
+  if (!strcmp(a, "--root")) { o->root = atoi(next); return 1; }
   if (!strcmp(a, "--type")) { o->element = (enum element)one_of(types, next); return 1; }
   if (!strcmp(a, "--mode")) { o->throughput = one_of(modes, next); return 1; }
   if (!strcmp(a, "--warmup")) { o->warmup = atoi(next); return 1; }
@@ -329,12 +333,12 @@ static inline size_t count_wrong(const struct peer *p, struct job *j, const void
   enum operation op = j->operation;
   size_t wrong = 0;
   j->out_count = 0;
-  if (me != 0 && (op == REDUCE || op == GATHER || op == GATHERV)) return 0;
+  if (me != j->root && (op == REDUCE || op == GATHER || op == GATHERV)) return 0;
   switch (op) {
-  case BROADCAST: return expect(p, j, got, j->count, 0, 0, 0);
+  case BROADCAST: return expect(p, j, got, j->count, j->root, j->root, 0);
   case SCAN: return expect(p, j, got, j->count, 0, me, 0);
   case REDUCESCATTER: case REDUCESCATTERV: return expect(p, j, got, j->counts[me], 0, last, j->offsets[me]);
-  case SCATTER: case SCATTERV: return expect(p, j, got, j->counts[me], 0, 0, j->offsets[me]);
+  case SCATTER: case SCATTERV: return expect(p, j, got, j->counts[me], j->root, j->root, j->offsets[me]);
   case ALLGATHER: case ALLGATHERV: case GATHER: case GATHERV:
     for (int r = 0; r <= last; r++) wrong += expect(p, j, got, j->counts[r], r, r, 0);
     return wrong;
@@ -393,6 +397,7 @@ static inline struct job layout(const struct peer *p, const struct options *o, e
   memset(&j, 0, sizeof j);
   j.operation = op;
   j.element = o->element;
+  j.root = o->root;
   j.width = o->element == FLOAT32 ? 4 : 2;
   if (is_training_step(op)) add_resnet50(&j);
   else if (op != BARRIER) add_tensor(&j, bytes / j.width);
@@ -707,6 +712,7 @@ static inline void relay(const struct peer *p, const char *control, unsigned cha
 /* Measures the sizes on the command line, then answers requests until the control socket closes. */
 static inline void serve(struct peer *p, const struct options *o) {
   if (o->iters < 1 || o->warmup < 0) fail("want --iters of 1 or more and --warmup of 0 or more", NULL);
+  if (o->root < 0 || o->root >= p->size) fail("want a --root from 0 to the last rank", NULL);
   if (!o->nsizes && !o->control) fail("missing SIZE", NULL);
   for (int i = 0; i < o->nsizes; i++) {
     struct result r = measure(p, o, o->operation, o->sizes[i]);

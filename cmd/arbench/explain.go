@@ -34,7 +34,7 @@ type explainOptions struct {
 	profile        *calibration.Profile
 }
 
-// newExplainOptions returns the defaults. The caller sets the collective and the ranks of the query.
+// newExplainOptions returns the defaults. The caller sets the collective, the ranks and the root of the query.
 func newExplainOptions() *explainOptions {
 	return &explainOptions{
 		sizes:     bench.Sizes{First: 4, Last: 64 << 20, Factor: 8},
@@ -87,6 +87,9 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	}
 	if q.Ranks < 1 || q.Ranks > schedule.MaxRanks {
 		return cli.Usagef("-np %d: want 1 to %d ranks", q.Ranks, schedule.MaxRanks)
+	}
+	if err := checkRoot(q.Root, q.Ranks); err != nil {
+		return err
 	}
 
 	if err := e.assignSites(); err != nil {
@@ -162,8 +165,12 @@ func parseCounts(text, message string) ([]int, error) {
 func (e *explainOptions) print(out io.Writer) error {
 	w := bufio.NewWriter(out) // Flush reports any write error
 	q := &e.query
-	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d",
-		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
+	call := q.Collective.String()
+	if q.Collective.Rooted() {
+		call += fmt.Sprint(" with root ", q.Root)
+	}
+	header := fmt.Sprintf("# %s on %d ranks, per host %v; profile %q; rank order %t; depth %d",
+		call, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
 	fmt.Fprintln(w, wrap.Line(header, "#   ", cli.Columns))
 	fmt.Fprintf(w, "#%5s  %-21s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 
@@ -216,8 +223,7 @@ func (e *explainOptions) subChunk(algorithm string, size int) string {
 	}
 
 	q := &e.query
-	const root = 0
-	sched, err := schedule.Lookup(q.Collective, algorithm, q.Network.Shape(algorithm, root))
+	sched, err := schedule.Lookup(q.Collective, algorithm, q.Network.Shape(algorithm, q.Root))
 	if err != nil {
 		return "-" // not expected, because the tuner has accepted the algorithm for these ranks
 	}

@@ -129,7 +129,7 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Add("C", "collective", "LIST", "allreduce", operationsHelp(),
 		orNumber(cli.Into(&b.Operations, parseOperations), o.setCPUTime),
 		collectives.CompleteList)
-	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
+	declareRoot(f, &b.Root)
 
 	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary",
 		cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
@@ -283,4 +283,9 @@ func fitSizes(s *bench.Sizes, isSet func(name string) bool) {
 	if isSet("maxbytes") && !isSet("minbytes") {
 		s.First = min(s.First, s.Last)
 	}
+}
+
+// declareRoot registers -r, which sets *root.
+func declareRoot(f *cli.Flags, root *int) {
+	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(root, cli.Int), cli.NoCompletion)
 }

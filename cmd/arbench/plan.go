@@ -49,11 +49,11 @@ func planCommand() *cobra.Command {
 		"algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat; auto with --explain)",
 		cli.Into(&o.algorithm, cli.String), o.completeAlgorithm)
 	f.Add("", "np", "N", "4", "number of ranks; --explain puts them on one host", cli.Into(&o.shape.Ranks, cli.Int), cli.NoCompletion)
+	declareRoot(f, &o.shape.Root)
 	f.Add("", "explain", "", "", "show the algorithm selected for each message size",
 		cli.Into(&o.explain, strconv.ParseBool), cli.NoCompletion)
 
 	f.Group = stepsGroup
-	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&o.shape.Root, cli.Int), cli.NoCompletion)
 	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&o.shape.Order, parseRanks), cli.NoCompletion)
 	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&o.check, strconv.ParseBool), cli.NoCompletion)
 
@@ -97,6 +97,9 @@ func (o *planOptions) explainChoice(c *cobra.Command) error {
 	query := &o.choice.query
 	query.Collective = o.collective
 	query.Ranks = o.shape.Ranks
+	if o.collective.Rooted() {
+		query.Root = o.shape.Root
+	}
 	if o.algorithm != "" {
 		name, err := algorithms.Find(o.algorithm)
 		if err != nil {
@@ -137,9 +140,8 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 		return schedule.Plan{}, cli.Usagef("-a %s: %w", algorithm, err)
 	}
 
-	rootInRange := s.Root >= 0 && s.Root < s.Ranks
-	if c.Rooted() && !rootInRange {
-		return schedule.Plan{}, cli.Usagef("-r %d: want a rank from 0 to %d", s.Root, s.Ranks-1)
+	if err := checkRoot(s.Root, s.Ranks); err != nil && c.Rooted() {
+		return schedule.Plan{}, err
 	}
 	if s.Order != nil {
 		if err := schedule.CheckOrder(s.Order, s.Ranks); err != nil {

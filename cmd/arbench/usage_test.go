@@ -150,6 +150,7 @@ func TestUsageErrors(t *testing.T) {
 		"vs gloo -np 1":              "from 2 to",
 		"vs gloo --sizes 6":          "multiples of 4",
 		"vs gloo -b 8 -e 4":          "less than minimum size",
+		"vs -np 4,3 -r 3":            "-r 3: want a rank from 0 to 2",
 		"vs --restart 0":             "at least 1",
 		"vs --data stale":            "available: rewritten, unchanged",
 		"vs --baseline /nowhere":     "baseline.sh",
@@ -242,6 +243,16 @@ func TestExplainChoiceWithSites(t *testing.T) {
 	assert.Regexp(t, `(?m)^    4M  hierarchical  `, explain().Stdout)
 	assert.Regexp(t, `(?m)^    4M  hierarchical-sites  `, explain("--sites", "2,2").Stdout)
 	assert.Contains(t, explain("--sites", "2,3").Stderr, "add up to the 4 hosts")
+}
+
+// The chain of ranks ends at the last one, so any other root but the first receives the buffer twice.
+func TestExplainRoot(t *testing.T) {
+	explain := func(root string) cmdtest.Result {
+		return arbench(t, strings.Fields("plan --explain -C reduce -a chain --hosts 1,1,1,1 -b 1G -e 1G -r "+root)...)
+	}
+	assert.Regexp(t, `(?s)^# reduce with root 3 on 4 ranks.* 9\d\dms `, explain("3").Stdout)
+	assert.Regexp(t, `(?s)^# reduce with root 1 on 4 ranks.* 1\.\d+s `, explain("1").Stdout)
+	assert.Contains(t, explain("4").Stderr, "-r 4: want a rank from 0 to 3")
 }
 
 // TestExplainChoiceUsesSizeClasses uses a size that counts as small only before rounding.

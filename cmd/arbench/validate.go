@@ -145,11 +145,19 @@ func (o *options) validateWorldSize(worldSize int) error {
 			return cli.Usagef("-C %w; see -np", err)
 		}
 	}
-	if o.bench.Root >= worldSize && slices.ContainsFunc(o.bench.Operations, hasRoot) {
-		return cli.Usagef("-r %d: want a rank from 0 to %d", o.bench.Root, worldSize-1)
+	if err := checkRoot(o.bench.Root, worldSize); err != nil && slices.ContainsFunc(o.bench.Operations, hasRoot) {
+		return err
 	}
 	if o.minBusBW > 0 && worldSize == 1 {
 		return cli.Usagef("--min-busbw requires at least 2 ranks")
+	}
+	return nil
+}
+
+// checkRoot returns an error unless the value of -r is one of so many ranks.
+func checkRoot(root, ranks int) error {
+	if root < 0 || root >= ranks {
+		return cli.Usagef("-r %d: want a rank from 0 to %d", root, ranks-1)
 	}
 	return nil
 }

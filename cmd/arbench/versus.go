@@ -178,6 +178,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("C", "collective", "LIST", "allreduce",
 		"operations, as NAME, or as NAME:SIZE for a case that is reported on its own: all (except the last three), "+versusOperations.Help(),
 		cli.Into(&o.operations, parseCases), versusOperations.CompleteList)
+	declareRoot(f, &shared.Root)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
 	declarePrecision(f, &shared.Precision)
 	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default four random ones per operation, from 32 to 8M)",
@@ -301,6 +302,9 @@ func (o *versusOptions) complete(isSet func(name string) bool) error {
 
 	// The cluster options may change the transports and ranks that the peers must support.
 	if err := o.completeCluster(isSet); err != nil {
+		return err
+	}
+	if err := checkRoot(o.suite.Options.Root, slices.Min(o.ranks)); err != nil {
 		return err
 	}
 	return o.checkPeers()

@@ -43,7 +43,7 @@ func TestVersus(t *testing.T) {
 
 	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
 		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
-		"--baseline", string(binary), "--restart", "2", "--seed", "7", "--forced", "ring",
+		"--baseline", string(binary), "--restart", "2", "--seed", "7", "--forced", "ring", "-r", "1",
 		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 
@@ -53,6 +53,7 @@ func TestVersus(t *testing.T) {
 		"| allgather | 8 / 1K |",
 		"| tcp | forced ring | `Tuning.Algorithm=allreduce:ring,",
 		"- seed: 7;",
+		"memory, root 1,",
 		"| tcp, 2 ranks | unregistered | rewritten |",
 		"| tcp, 2 ranks | unregistered | unchanged |",
 		"| tcp, 3 ranks | unregistered | rewritten | - | allgather:1K |",

@@ -21,7 +21,12 @@ func (r *Results) description() string {
 	if r.config.GPU {
 		memory = "GPU"
 	}
-	return fmt.Sprintf("%s in %s memory, %s mode, up to %d iterations or %v per case", describeType(o), memory, o.Mode, o.Iterations, o.Budget)
+	root := ""
+	if o.Root != 0 {
+		root = fmt.Sprint(", root ", o.Root)
+	}
+	return fmt.Sprintf("%s in %s memory%s, %s mode, up to %d iterations or %v per case",
+		describeType(o), memory, root, o.Mode, o.Iterations, o.Budget)
 }
 
 // describeType returns the element type, and the form in which Ringo sums it unless that is the default.
@@ -208,6 +213,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	report := struct {
 		Version    int               `json:"version"`
 		Measured   string            `json:"measured"`
+		Root       int               `json:"root,omitempty"`
 		SharedGPU  string            `json:"shared_gpu,omitempty"`
 		TCP        string            `json:"tcp,omitempty"`
 		Machine    string            `json:"machine"`
@@ -226,6 +232,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	}{
 		Version:    fileversion.Versus,
 		Measured:   r.description(),
+		Root:       r.config.Options.Root,
 		SharedGPU:  r.describeSharedGPU(),
 		TCP:        r.describeGPUsOverTCP(),
 		Machine:    describeMachine(),

@@ -407,5 +407,8 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 func protocolFlags(o workload.Options) []string {
 	flags := fmt.Sprintf("--type %s --mode %s --iters %d --warmup %d --budget %g",
 		o.Type, o.Mode, o.Iterations, o.WarmUp, o.Budget.Seconds())
+	if o.Root != 0 {
+		flags += fmt.Sprint(" --root ", o.Root)
+	}
 	return strings.Fields(flags)
 }

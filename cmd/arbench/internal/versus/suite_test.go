@@ -33,10 +33,11 @@ func TestCommands(t *testing.T) {
 			WarmUp:     10,
 			Budget:     250 * time.Millisecond,
 			Mode:       bench.Latency,
+			Root:       1,
 		},
 	}
-	const ringoOptions = `"bfloat16","Iterations":100,"WarmUp":10,"Budget":250000000,"Mode":"latency"`
-	const peerOptions = "bfloat16 --mode latency --iters 100 --warmup 10 --budget 0.25"
+	const ringoOptions = `"bfloat16","Iterations":100,"WarmUp":10,"Budget":250000000,"Mode":"latency","Root":1`
+	const peerOptions = "bfloat16 --mode latency --iters 100 --warmup 10 --budget 0.25 --root 1"
 	for _, operation := range workload.Operations() {
 		s.Cases = append(s.Cases, workload.Case{Operation: operation, Bytes: 8}, workload.Case{Operation: operation, Bytes: 1 << 28})
 	}

@@ -89,6 +89,7 @@ type Options struct {
 	Budget             time.Duration // for the timed iterations of a case
 	Mode               bench.Mode
 	Precision          Precision `json:",omitempty"` // only for Ringo
+	Root               int       `json:",omitempty"` // of the operations that have one
 
 	// OneProcess makes all ranks run in one process and on the first GPU. The kernels of different processes
 	// would take turns on that GPU, so a kernel that waits for another rank would cost a whole time slice.
@@ -149,6 +150,7 @@ func Serve(
 	config := bench.MeterConfig{
 		Type:       typ,
 		Sum:        o.Precision.Apply(reduce.Sum),
+		Root:       o.Root,
 		Iterations: o.Iterations,
 		WarmUp:     o.WarmUp,
 		Budget:     o.Budget,

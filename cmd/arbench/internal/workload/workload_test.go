@@ -47,7 +47,7 @@ func TestServe(t *testing.T) {
 
 	options := map[bench.MemoryKind]Options{
 		bench.Unregistered: {Type: "float32", Iterations: 1, Mode: bench.Latency},
-		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency},
+		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency, Root: 2},
 		bench.HugePages:    {Type: "float32", Iterations: 2, Mode: bench.Throughput},
 	}
 	for memory, o := range options {
