@@ -27,9 +27,10 @@ type Shape struct {
 	Order []int
 
 	// Lookup sets the remaining fields for hierarchical algorithms.
-	sharding *Sharding
-	rings    []hostRing // nil in a rooted collective
-	paths    *SiteTree
+	sharding      *Sharding
+	rings         []hostRing // nil in a rooted collective
+	paths         *SiteTree
+	overlapsRings bool // see mustOverlapRings
 }
 
 // TimedSite starts the name of a site that is known only from round trips. The next run of the job may find other sites.
@@ -135,14 +136,14 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise": {version: 1, steps: flatReduceScatterSteps},
 		"direct":   {version: 2, steps: flatReduceScatterSteps},
 		"hierarchical": {
-			version: 3,
+			version: 4,
 			steps:   hierarchicalReduceScatterSteps,
 			prepare: checkHosts,
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
 		"hierarchical-sites": {
-			version:      1,
+			version:      2,
 			steps:        hierarchicalReduceScatterSteps,
 			prepare:      checkHosts,
 			followsSites: true,
@@ -152,7 +153,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
 
 		"hierarchical-pairwise": hostMeshReduction(3, hostPairwiseReduceScatterSteps, nil),
-		"hierarchical-by-host":  ringByHost(2, byHostReduceScatterSteps, nil),
+		"hierarchical-by-host":  ringByHost(3, byHostReduceScatterSteps, nil),
 		"pairwise-rotated":      {version: 1, steps: rotatedReduceScatterSteps},
 	},
 	AllGather: {
@@ -161,11 +162,11 @@ var algorithms = map[Collective]map[string]algorithm{
 		"flat":         {version: 1, steps: flatAllGatherSteps, inOrder: true},
 		"pairwise":     {version: 1, steps: flatAllGatherSteps},
 		"direct":       {version: 2, steps: flatAllGatherSteps},
-		"hierarchical": {version: 3, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
+		"hierarchical": {version: 4, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
 
 		"hierarchical-pairwise": {version: 2, steps: hostPairwiseAllGatherSteps, prepare: checkHosts},
 		"hierarchical-sites": {
-			version:      1,
+			version:      2,
 			steps:        hierarchicalAllGatherSteps,
 			prepare:      checkHosts,
 			followsSites: true,
@@ -277,6 +278,7 @@ func (sch *Schedule) setUpHierarchy() {
 	if s.Sites != nil && s.paths.Flat() {
 		s.paths = newSiteTree(s.Hosts, nil) // a single ring
 	}
+	s.overlapsRings = s.mustOverlapRings(sch.Collective)
 
 	switch {
 	case sch.Collective.HasBlocks():

@@ -226,11 +226,8 @@ type visit struct {
 // have passed one other host, and so on. All hosts sort by the same rule, and passage.visited grows along each path.
 // The two ends of a connection therefore agree on the order of its messages, and no hop waits for a later one.
 func (p *hostPosition) visits(path func(*SiteTree, *passage, ringChunk, int)) []visit {
-	// Without sites, each hostRing finishes before the next one starts, which bounds the scratch space. With
-	// sites, that would leave the uplink idle at the start and the end of every ring, while the chunks move within
-	// a site. A plan that follows sites therefore treats the chunks of all rings as one ring.
 	rings := p.rings
-	if !p.paths.Flat() {
+	if p.overlapsRings {
 		rings = []hostRing{slices.Concat(rings...)}
 	}
 
@@ -246,6 +243,16 @@ func (p *hostPosition) visits(path func(*SiteTree, *passage, ringChunk, int)) []
 		slices.SortStableFunc(all[start:], func(a, b visit) int { return slices.Compare(a.visited, b.visited) })
 	}
 	return all
+}
+
+// mustOverlapRings reports whether a plan of c treats the chunks of all its rings as one ring. Otherwise each hostRing
+// finishes before the next one starts, which bounds the scratch space. That leaves links idle in two cases:
+//
+//   - With sites, the uplink would be idle at the start and the end of every ring, while the chunks move within a site.
+//   - If a rank owns several shards, their rings share its connections. In a collective with blocks, some of these
+//     rings have chunks from only a few hosts, and most links would be idle while those chunks pass all hosts.
+func (s *Shape) mustOverlapRings(c Collective) bool {
+	return !s.paths.Flat() || (c.HasBlocks() && s.mostShardsPerRank() > 1)
 }
 
 // reductionVisits returns the visits of the reduction.
@@ -361,7 +368,7 @@ func (p *hostPosition) appendForward(steps []Step, h hop, c int) []Step {
 // must be able to hold all their chunks, or one ring could take all the scratch space and block another.
 func hierarchicalScratch(sch *Schedule) Scratch {
 	_, largest := sizeRange(sch.Hosts)
-	shardsPerRank := mostShardsPerRank(sch)
+	shardsPerRank := sch.mostShardsPerRank()
 
 	switch {
 	case shardsPerRank == 1:
@@ -373,9 +380,9 @@ func hierarchicalScratch(sch *Schedule) Scratch {
 }
 
 // mostShardsPerRank returns the number of shards that each rank of the smallest host owns.
-func mostShardsPerRank(sch *Schedule) int {
-	smallest, _ := sizeRange(sch.Hosts)
-	return sch.Shards() / smallest
+func (s *Shape) mostShardsPerRank() int {
+	smallest, _ := sizeRange(s.Hosts)
+	return s.sharding.Shards() / smallest
 }
 
 func ringsPerShard(sch *Schedule) int { return max(len(sch.rings)/sch.Shards(), 1) }
@@ -384,7 +391,7 @@ func ringsPerShard(sch *Schedule) int { return max(len(sch.rings)/sch.Shards(), 
 // another one, either of which may be far ahead. It must therefore be able to hold all chunks of its shards.
 func siteScratch(sch *Schedule) Scratch {
 	_, largest := sizeRange(sch.Hosts)
-	shardsPerRank := mostShardsPerRank(sch)
+	shardsPerRank := sch.mostShardsPerRank()
 	chunksPerShard := len(sch.rings[0]) * ringsPerShard(sch)
 
 	// At each level, a rank receives from one neighbor, which can be a different host for each chunk.
