@@ -57,6 +57,19 @@ func TestSelectedPlanIsFastestWithoutRoot(t *testing.T) {
 	}
 }
 
+// On hosts with one and two ranks, the blocks of the second shard come from only a few hosts.
+func TestUnevenHosts(t *testing.T) {
+	n := network{hostOf: []int{0, 0, 1, 2, 3, 4, 5, 5, 6, 7}, nsPerByte: 25, latency: 2500 * time.Microsecond}
+	n.siteOf = make([]int, len(n.hostOf))
+	c := newCluster(n, tuner.Default())
+
+	q := c.query
+	q.Bytes = 4 << 20
+	for _, q.Collective = range []schedule.Collective{schedule.AllGather, schedule.ReduceScatter} {
+		c.assertFastest(t, q, 1.35)
+	}
+}
+
 // TestAllRootsAreAlike checks that the root affects neither the algorithm nor its time if all hosts are alike.
 func TestAllRootsAreAlike(t *testing.T) {
 	rng := testenv.Rand(t)
