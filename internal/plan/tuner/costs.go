@@ -246,9 +246,11 @@ func (e *estimate) hierarchicalPairwise() int64 {
 		latency *= 2
 	}
 	if e.q.Collective.Rooted() {
-		// The rounds use different links, but overlap only after the first window of a chunk.
+		// The rounds use different links, but overlap only after the first window of a chunk. An uplink that
+		// carries more than one copy of the buffer is busy meanwhile, so that time does not count twice.
 		window := min(e.n/(e.hosts-1), pipelinedWindow)
-		latency += (e.hosts - 2) * e.hopTime(window)
+		beyondOneCopy := max(e.networkNS-e.crossingTime(e.n), 0)
+		latency += max((e.hosts-2)*e.hopTime(window)-beyondOneCopy, 0)
 	}
 	return e.withLocalWork(latency, e.hosts, min(e.n/e.ranks, pipelinedMessage))
 }
