@@ -284,11 +284,17 @@ func cpuTime() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e3
 }
 
-// readAll touches every cache line of b.
+// readAll touches every cache line of b, like read_all in peers/protocol.h.
+//
+// The loop takes four lines at a time, so that the loads limit its speed. A loop of one line takes up to twice as long if the
+// linker happens to put it across two cache lines, which would decide comparisons between programs.
 func readAll(b []byte) uint64 {
-	const cacheLine = 64
+	const line = 64
 	var total uint64
-	for i := 0; i < len(b); i += cacheLine {
+	for ; len(b) > 4*line; b = b[4*line:] {
+		total += uint64(b[0] ^ b[line] ^ b[2*line] ^ b[3*line])
+	}
+	for i := 0; i < len(b); i += line {
 		total += uint64(b[i])
 	}
 	return total

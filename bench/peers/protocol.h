@@ -492,9 +492,11 @@ static inline void synchronize(struct peer *p) {
 
 static volatile uint64_t sink; /* prevents the reads from being optimized away */
 
+/* Touches every cache line, four at a time. readAll in bench/loop.go gives the reason. */
 static inline void read_all(const void *from, size_t n) {
   const unsigned char *b = (const unsigned char *)from;
   uint64_t sum = 0;
+  for (; n > 256; b += 256, n -= 256) sum += b[0] ^ b[64] ^ b[128] ^ b[192];
   for (size_t i = 0; i < n; i += 64) sum += b[i];
   sink = sink + sum;
 }
