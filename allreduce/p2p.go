@@ -64,12 +64,18 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 // constant time for each, and those remain available to later receives.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
 	datatype, data := reduce.TypeOf[T](), mem.Of(src)
-	if g.isShort(ctx, peer, tag, datatype, data) && g.p2p.SendShort(peer, tag, datatype, data.Bytes()) {
-		return g.noteResult(nil)
+	if datatype == 0 {
+		return typeError[T](observe.Send)
+	}
+	if err := g.admitMessage(p2p.Send, peer, tag, data); err != nil {
+		return err
 	}
 
-	_, err := transferSlice(ctx, g, p2p.Send, src, peer, tag)
-	return err
+	done, err := g.p2p.TrySend(ctx, peer, tag, datatype, data.Bytes())
+	if !done {
+		_, err = g.p2p.Do(ctx, []p2p.Message{{Kind: p2p.Send, Peer: peer, Tag: tag, Type: datatype, Data: data}})
+	}
+	return g.noteResult(err)
 }
 
 // SendRequest returns the request that [Send] runs. To send with a tag, as [SendTagged] does, set its Tag
@@ -102,12 +108,18 @@ func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
 // RecvTagged is like [Recv] for a message with the given tag, which may be [AnyTag].
 func RecvTagged[T any](ctx context.Context, g *Group, dst []T, peer, tag int) error {
 	datatype, data := reduce.TypeOf[T](), mem.Of(dst)
-	if g.isShort(ctx, peer, tag, datatype, data) && g.p2p.RecvShort(peer, tag, datatype, data.Bytes()) {
-		return g.noteResult(nil)
+	if datatype == 0 {
+		return typeError[T](observe.Recv)
+	}
+	if err := g.admitMessage(p2p.Recv, peer, tag, data); err != nil {
+		return err
 	}
 
-	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, tag)
-	return err
+	done, err := g.p2p.TryRecv(ctx, peer, tag, datatype, data.Bytes(), nil)
+	if !done {
+		_, err = g.p2p.Do(ctx, []p2p.Message{{Kind: p2p.Recv, Peer: peer, Tag: tag, Type: datatype, Data: data}})
+	}
+	return g.noteResult(err)
 }
 
 // RecvRequest returns the request that [Recv] runs. To select a tag, as [RecvTagged] does, set its Tag field.
@@ -121,8 +133,20 @@ func RecvRequest[T any](dst []T, peer int) Request {
 // [AnyTag] (MPI_Recv). The message is in dst[:status.Count], and the rest of dst is untouched. An empty
 // message may have any type.
 func RecvUpTo[T any](ctx context.Context, g *Group, dst []T, source, tag int) (status Status, err error) {
-	s, err := transferSlice(ctx, g, p2p.RecvUpTo, dst, source, tag)
-	return newStatus(s), err
+	datatype, data := reduce.TypeOf[T](), mem.Of(dst)
+	if datatype == 0 {
+		return Status{}, typeError[T](observe.Recv)
+	}
+	if err := g.admitMessage(p2p.RecvUpTo, source, tag, data); err != nil {
+		return Status{}, err
+	}
+
+	var s p2p.Status
+	done, err := g.p2p.TryRecv(ctx, source, tag, datatype, data.Bytes(), &s)
+	if !done {
+		s, err = g.p2p.Do(ctx, []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Type: datatype, Data: data}})
+	}
+	return newStatus(s), g.noteResult(err)
 }
 
 // RecvUpToRequest returns the request that [RecvUpTo] runs. [Work.Status] describes its message.
@@ -171,79 +195,59 @@ func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
 // TryProbe is like [Group.Probe], but reports false instead of waiting (MPI_Iprobe). Repeated calls
 // eventually find a message that has been sent.
 func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error) {
-	if err := g.admitMessage(&p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag}); err != nil {
+	if err := g.admitMessage(p2p.Probe, source, tag, mem.Memory{}); err != nil {
 		return Status{}, false, err
 	}
 	s, found, err := g.p2p.TryProbe(source, tag)
 	return newStatus(s), found, g.noteResult(err)
 }
 
-// isShort reports whether a send or receive may try p2p.Engine.SendShort or RecvShort. It must be short and valid, and need
-// nothing else that admitMessage does.
-func (g *Group) isShort(ctx context.Context, peer, tag int, datatype reduce.Type, data mem.Memory) bool {
-	if g.conns.Local == nil || data.Len() > MaxBufferedSend || peer < 0 || uint(tag) > MaxTag || datatype == 0 {
-		return false
-	}
-	if g.hooks != nil || g.ledger.CountsCalls() || g.health.Err() != nil {
-		return false
-	}
-	return heap.CheckLive(data) == nil && ctx.Err() == nil
+// typeError returns the error of the named operation for a T that cannot be an element type.
+func typeError[T any](operation string) error {
+	return errs.Invalidf("%s: %w", operation, reduce.CheckType[T]())
 }
 
-// transferSlice runs a send or a receive of x. It repeats the body of transfer instead of calling it, because
-// copying the Message made a round trip within a host take 4% longer.
-func transferSlice[T any](ctx context.Context, g *Group, kind p2p.Kind, x []T, peer, tag int) (p2p.Status, error) {
-	var messages [1]p2p.Message
-	m := &messages[0]
-	m.Kind = kind
-	m.Peer = peer
-	m.Tag = tag
-	m.Type = reduce.TypeOf[T]()
-	if m.Type.Size() == 0 {
-		return p2p.Status{}, errs.Invalidf("%s: %w", m.Name(), reduce.CheckType[T]())
-	}
-	m.Data = mem.Of(x)
-
-	if err := g.admitMessage(m); err != nil {
-		return p2p.Status{}, err
-	}
-	status, err := g.p2p.Do(ctx, messages[:])
-	return status, g.noteResult(err)
-}
-
-// transfer validates and runs m.
+// transfer validates m and runs it as a transfer.
 func (g *Group) transfer(ctx context.Context, m p2p.Message) (p2p.Status, error) {
-	if err := g.admitMessage(&m); err != nil {
+	if err := g.admitMessage(m.Kind, m.Peer, m.Tag, m.Data); err != nil {
 		return p2p.Status{}, err
 	}
 	status, err := g.p2p.Do(ctx, []p2p.Message{m})
 	return status, g.noteResult(err)
 }
 
-// admitMessage begins a call that consists of m.
-func (g *Group) admitMessage(m *p2p.Message) error {
-	if g.ledger.CountsCalls() && m.Kind != p2p.Send {
+// admitMessage begins a call that consists of one message, and validates its peer, its tag and its buffer.
+func (g *Group) admitMessage(kind p2p.Kind, peer, tag int, data mem.Memory) error {
+	if g.ledger.CountsCalls() && kind != p2p.Send {
 		g.ledger.CountCall(observe.Now())
 	}
 	if err := g.announce(true); err != nil {
 		return err
 	}
-	return g.checkMessage(m)
+
+	if !g.isAddress(peer, tag) { // saves a call
+		if err := g.checkAddress(kind, peer, tag); err != nil {
+			return err
+		}
+	}
+	return heap.CheckLive(data)
 }
 
-// checkMessage validates the peer, the tag and the buffer of m.
-func (g *Group) checkMessage(m *p2p.Message) error {
-	acceptsAny := m.Kind != p2p.Send
-	validPeer := (m.Peer >= 0 && m.Peer < g.size) || (acceptsAny && m.Peer == AnySource)
-	validTag := (m.Tag >= 0 && m.Tag <= MaxTag) || (acceptsAny && m.Tag == AnyTag)
+// isAddress reports whether peer and tag are valid, and not wildcards.
+func (g *Group) isAddress(peer, tag int) bool {
+	return uint(peer) < uint(g.size) && uint(tag) <= MaxTag
+}
 
+// checkAddress validates the peer and the tag of a message, which may be wildcards unless it is a send.
+func (g *Group) checkAddress(kind p2p.Kind, peer, tag int) error {
+	acceptsAny := kind != p2p.Send
 	switch {
-	case !validPeer:
-		return errs.Invalidf("%s: peer is %s, want 0 to %d", m.Name(), formatSelector(m.Peer, "AnySource"), g.size-1)
-	case !validTag:
-		return errs.Invalidf("%s: tag is %s, want 0 to %d", m.Name(), formatSelector(m.Tag, "AnyTag"), MaxTag)
+	case !g.isAddress(peer, 0) && (!acceptsAny || peer != AnySource):
+		return errs.Invalidf("%s: peer is %s, want 0 to %d", kind.Name(), formatSelector(peer, "AnySource"), g.size-1)
+	case !g.isAddress(0, tag) && (!acceptsAny || tag != AnyTag):
+		return errs.Invalidf("%s: tag is %s, want 0 to %d", kind.Name(), formatSelector(tag, "AnyTag"), MaxTag)
 	}
-	return heap.CheckLive(m.Data)
+	return nil
 }
 
 // formatSelector formats a peer or a tag, whose wildcard has the given name.
@@ -308,6 +312,11 @@ func (g *Group) doMessages(ctx context.Context, r *Request) error {
 	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
 	if err != nil {
 		return err
+	}
+	if len(messages) == 1 {
+		if done, err := g.p2p.Try(ctx, &messages[0]); done {
+			return err
+		}
 	}
 	_, err = g.p2p.Do(ctx, messages)
 	return err
@@ -386,7 +395,10 @@ func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, e
 	case elemSize == 0 || m.Data.Len()%elemSize != 0:
 		return nil, errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", r.name(), m.Data.Len(), r.Type)
 	}
-	if err := g.checkMessage(&m); err != nil {
+	if err := g.checkAddress(m.Kind, m.Peer, m.Tag); err != nil {
+		return nil, err
+	}
+	if err := heap.CheckLive(m.Data); err != nil {
 		return nil, err
 	}
 	if err := r.checkEvents(m.Data.Device()); err != nil {

@@ -65,6 +65,15 @@ func (p *pipe) help(b []byte) bool {
 	return true
 }
 
+// mayLend reports whether makeLoan might return a loan of b. It has no effect on the connection.
+func (p *pipe) mayLend(b []byte) bool {
+	if len(b) < lane.MinMappedMessage {
+		return false
+	}
+	a, _ := findAllocation(p.t.cfg, mem.Bytes(b))
+	return a != nil || p.prefersCMA(len(b))
+}
+
 // makeLoan returns a loan of b, or false if b should be sent in pieces.
 func (p *pipe) makeLoan(b []byte) (lane.Loan, bool) {
 	loan := lane.Loan{Length: uint32(len(b))}

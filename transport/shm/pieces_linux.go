@@ -65,8 +65,7 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		return stream.Blocked, peerErr
 	}
 
-	mayLend := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
-	if mayLend {
+	if isNew := tx.copied == 0 && !tx.declined; isNew && len(b) >= lane.MinMappedMessage {
 		if loan, ok := p.makeLoan(b); ok {
 			tx.loan = p.lane.SendLoan(label, &loan)
 			p.notify(wakeForRecv)
@@ -74,16 +73,39 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		}
 	}
 
-	progress := stream.Blocked
-	err := safecopy.Do(func() { progress = p.sendPieces(b, label) })
+	return p.sendPieces(b, label)
+}
+
+// SendBody implements [extension.MessageLane]. It leaves a loan to a request, because only the transport's lock keeps Close
+// from revoking that loan too early.
+func (p *pipe) SendBody(b []byte, polls int, seq uint32) (done bool) {
+	if p.mayLend(b) {
+		return false
+	}
+
+	for atomic.LoadUint32(&p.peer.closed) == 0 {
+		progress, err := p.sendPieces(b, uint64(seq))
+		if progress == stream.Done {
+			return true
+		}
+		if err != nil || (progress == stream.Blocked && !p.lane.AwaitRoom(polls)) {
+			break
+		}
+	}
+	return false
+}
+
+// sendPieces copies the next pieces of b into the lane, and wakes the peer.
+func (p *pipe) sendPieces(b []byte, label uint64) (progress stream.Progress, err error) {
+	err = safecopy.Do(func() { progress = p.copyPieces(b, label) })
 	if progress != stream.Blocked {
 		p.notify(wakeForRecv)
 	}
 	return progress, err
 }
 
-// sendPieces copies the next pieces of b into the lane.
-func (p *pipe) sendPieces(b []byte, label uint64) stream.Progress {
+// copyPieces is the part of sendPieces that may fault.
+func (p *pipe) copyPieces(b []byte, label uint64) stream.Progress {
 	p.pool.SetCrowded(p.t.Host().Oversubscribed()) // here, because the Host may be unknown when the pipe opens
 
 	tx := &p.tx
@@ -95,7 +117,7 @@ func (p *pipe) sendPieces(b []byte, label uint64) stream.Progress {
 	progress := stream.Blocked
 	for range piecesPerCall {
 		size := min(len(b)-tx.copied, limit)
-		if !p.sendPiece(label, len(b), nil, b[tx.copied:][:size]) {
+		if !p.sendPiece(label, len(b), b[tx.copied:][:size]) {
 			break
 		}
 
@@ -143,7 +165,7 @@ func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progr
 		// A faulty peer can change the slot at any time, so read each field once and check the copy.
 		label := s.Label
 		isLoan := s.Form() == lane.Lent
-		data, total := p.decode(s)
+		header, data, total := p.decode(s)
 		if isLoan {
 			total = int(s.Loan().Length)
 		}
@@ -153,7 +175,7 @@ func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progr
 		case e.Len > len(b):
 			return e, progress, fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
 				transport.ErrTruncated, e.Len, e.Seq, e.Tag, len(b))
-		case (data == nil && !isLoan) || len(data) > e.Len-rx.copied:
+		case (data == nil && !isLoan) || len(header)+len(data) > e.Len-rx.copied:
 			return e, progress, fmt.Errorf("%w: invalid piece at offset %d of a message of %d bytes",
 				transport.ErrProtocol, rx.copied, e.Len)
 		case isLoan && peerErr == nil:
@@ -162,17 +184,55 @@ func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progr
 			return e, progress, peerErr
 		}
 
-		if err := safecopy.Do(func() { lane.Copy(b[rx.copied:], data) }); err != nil {
+		done, err := p.takePiece(b[:e.Len], header, data)
+		if err != nil {
 			return e, progress, err
 		}
-		p.Take()
-
-		rx.copied += len(data)
-		if rx.copied == e.Len {
-			rx.copied = 0
+		if done {
 			return e, stream.Done, nil
 		}
 		progress = stream.Advanced
 	}
 	return e, progress, nil
+}
+
+// RecvBody implements [extension.MessageLane]. It leaves a loan, and anything unexpected, to a request.
+func (p *pipe) RecvBody(b []byte, polls int, seq uint32) (done bool) {
+	for !done {
+		s := p.lane.Poll(polls, 0)
+		if s == nil || s.Label != uint64(seq) {
+			return false
+		}
+		header, data, total := p.decode(s)
+		if len(data) == 0 || total != len(b) || len(header)+len(data) > total-p.rx.copied {
+			return false
+		}
+
+		var err error
+		if done, err = p.takePiece(b, header, data); err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// takePiece copies the piece in the next slot to its place in b, the buffer of the whole message, and reports whether it was the
+// last. The piece is a result of decode, and must fit.
+func (p *pipe) takePiece(b, header, data []byte) (done bool, err error) {
+	rx := &p.rx
+	err = safecopy.Do(func() {
+		n := copy(b[rx.copied:], header)
+		lane.Copy(b[rx.copied+n:], data)
+	})
+	if err != nil {
+		return false, err
+	}
+	p.Take()
+
+	rx.copied += len(header) + len(data)
+	if rx.copied < len(b) {
+		return false, nil
+	}
+	rx.copied = 0
+	return true, nil
 }

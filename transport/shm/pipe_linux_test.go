@@ -319,6 +319,8 @@ func TestPipeRejectsInvalidSlots(t *testing.T) {
 	const size = 1000
 	for name, note := range map[string][]byte{
 		"without a length":        nil,
+		"with half a header":      append([]byte{size % 256, size / 256, 0, 0}, make([]byte, packetHeaderSize/2)...),
+		"too long with a header":  append([]byte{size % 256, size / 256, 0, 0}, make([]byte, packetHeaderSize)...),
 		"longer than its message": {(size - 1) % 256, (size - 1) / 256, 0, 0},
 	} {
 		from, to := pipePair(t)
@@ -326,10 +328,37 @@ func TestPipeRejectsInvalidSlots(t *testing.T) {
 		require.True(t, from.lane.Stage(buf, 1))
 		from.lane.SendStaged(0, note)
 
-		assert.Nil(t, to.Next(1, size, 0), name)
+		header, _ := to.Next(1, size, 0)
+		assert.Nil(t, header, name)
+		assert.False(t, to.RecvBody(buf[:size-1], 1, 0), name)
 		_, _, err := to.Recv(buf)
 		assert.ErrorIs(t, err, transport.ErrProtocol, name)
 	}
+}
+
+// A request continues where SendBody or RecvBody has stopped.
+func TestRequestFinishesBody(t *testing.T) {
+	from, to := pipePair(t)
+	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
+	to.self.noCMA = 1
+	src := randomize(t, make([]byte, lane.MinCMA-1))
+	dst := make([]byte, len(src))
+
+	// The third message finds too few blocks.
+	const before = finePiece + 1
+	require.True(t, from.SendBody(src[:before], 1, 0))
+	require.True(t, from.SendBody(src, 1, 0))
+	require.False(t, from.SendBody(src, 1, 0))
+	require.Positive(t, from.tx.copied)
+
+	require.True(t, to.RecvBody(dst[:before], 1, 0))
+	require.True(t, to.RecvBody(dst, 1, 0))
+	require.Equal(t, src, dst)
+
+	clear(dst)
+	require.False(t, to.RecvBody(dst, 1, 0))
+	require.Positive(t, to.rx.copied)
+	transfer(t, from, to, dst, src)
 }
 
 // The user of a lane may be sending just as another goroutine closes the connection.
@@ -341,7 +370,7 @@ func TestLaneOutlivesPipe(t *testing.T) {
 
 	to.RequestWakeup(false, true)
 	from.Close(transport.ErrClosed)
-	assert.True(t, l.TrySend(nil, []byte{1}, 0))
+	assert.True(t, l.TrySend(new([packetHeaderSize]byte), []byte{1}, 0))
 	n, _, _ := to.input.read(to.fd)
 	assert.LessOrEqual(t, n, 0, "bytes written to a socket that may be closed")
 }
@@ -366,7 +395,7 @@ func TestPipeChoosesCMA(t *testing.T) {
 	assert.False(t, from.prefersCMA(lane.MinNearMessage-1), "a shorter message during a long receive")
 	assert.True(t, from.prefersCMA(lane.MinNearMessage), "during a long receive")
 
-	require.True(t, to.TrySend(nil, []byte{1}, 0))
+	require.True(t, to.TrySend(new([packetHeaderSize]byte), []byte{1}, 0))
 	require.Equal(t, stream.Done, receive())
 	to.self.noCMA = 1 // which rules out helping
 	assert.False(t, from.prefersCMA(lane.MinNearMessage), "after the receive")

@@ -318,32 +318,49 @@ func checkImmediate(f *fixture) {
 	defer receiver.Release()
 
 	const (
-		messages = 500 // enough to wrap around the slots
-		size     = 4000
+		messages   = 500 // enough to wrap around the slots
+		size       = 4000
+		headerSize = extension.LaneHeaderSize
 	)
 	src := a.filled(size, 1)
 	dst := b.region(size)
+	next := func(seq uint32) string {
+		header, payload := receiver.Next(1, 0, seq)
+		if header == nil {
+			return ""
+		}
+		return string(header[:]) + string(payload)
+	}
 
 	for seq := range uint32(messages) {
 		// Every message starts at another offset, has an irregular length and fits into src.
 		off := int(seq)
-		length := 1 + off*off%(size-messages)
+		length := headerSize + off*off%(size-messages-headerSize)
 		message := src.data[off : off+length]
-		split := min(off%40, length-1) // between the header and the payload
 
-		// Every third message is posted, as is any that TrySend declines.
+		// Every third message is posted, as is any that the lane declines.
 		sent := false
-		if seq%3 != 0 {
-			sent = sender.TrySend(message[:split], message[split:], seq)
+		switch seq % 3 {
+		case 1:
+			sent = sender.TrySend((*[headerSize]byte)(message), message[headerSize:], seq)
+		case 2:
+			sent = sender.SendBody(message, 1, seq)
 		}
 		if !sent {
 			f.await(a.sendTagged(src, off, length, seq, 0))
 		}
 
-		equal(f, "length of the message with another Seq", len(receiver.Next(1, length, seq+1)), 0)
-		equal(f, "message from Next", string(receiver.Next(1, length, seq)), string(message))
+		equal(f, "message with another Seq", next(seq+1), "")
+		equal(f, "RecvBody with another Seq", receiver.RecvBody(dst.data[:length], 1, seq+1), false)
+		equal(f, "RecvBody with another length", receiver.RecvBody(dst.data[:length+1], 1, seq), false)
+		equal(f, "message from Next", next(seq), string(message))
 
-		// Every fifth message goes to a posted receive.
+		// Every fifth message goes to a posted receive, and another to RecvBody.
+		if seq%5 == 1 {
+			equal(f, "RecvBody", receiver.RecvBody(dst.data[:length], 1, seq), true)
+			dst.wantBytes("contents from RecvBody", 0, message)
+			continue
+		}
 		if seq%5 != 0 {
 			receiver.Take()
 			continue

@@ -13,7 +13,7 @@ const (
 	// maxSendBufs is the maximum number of outstanding headers of an outgoing channel. An incoming one has
 	// at most one, because a header determines where the next bytes belong.
 	maxSendBufs = 8
-	// packetBufsSize is the length of peer.packetBufs.
+	// packetBufsSize is the length of peer.packetBufs, unless the peer has a lane.
 	packetBufsSize = (1 + maxSendBufs) * maxPacketSize
 	// pollBatch is the most completions that one poll takes.
 	pollBatch = 32
@@ -60,8 +60,11 @@ func (c *channel) outstanding() int { return int(c.posted - c.completed) }
 // nextPacketBuf returns the offset in peer.packetBufs for the next header of an outgoing channel.
 func (c *channel) nextPacketBuf(r *route) int {
 	index := int(c.headersPosted) & (r.sendBufs - 1)
-	return (1 + index) * r.packetBufSize
+	return index * r.packetBufSize
 }
+
+// incomingPacketBuf returns the offset of the incoming packet buffer, which takes the rest of peer.packetBufs.
+func (r *route) incomingPacketBuf() int { return r.sendBufs * r.packetBufSize }
 
 // hasPacketBuf reports whether another header may be posted on an outgoing channel.
 func (c *channel) hasPacketBuf(r *route) bool {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -191,7 +192,11 @@ func (d *dispatcher) advance(p *peer) error {
 	}
 
 	if p.packetRegion == nil {
-		p.packetBufs = make([]byte, packetBufsSize)
+		size := packetBufsSize
+		if p.lane != nil { // an incoming packet may be longer
+			size += extension.MaxLanePayload - MaxBuffered
+		}
+		p.packetBufs = make([]byte, size)
 		region, err := p.route.tr.Register(mem.Bytes(p.packetBufs))
 		if err != nil {
 			return err

@@ -43,20 +43,18 @@
 //
 // # Paths
 //
-// A call takes the first of three paths that suits it. All three send the same packets.
+// A message takes one of two paths, which its sender and its receiver choose independently.
 //
-//   - The short path (short.go) is for a blocking Send or Recv of an inline message, with one given peer and tag,
-//     in shared memory. It writes or reads the lane directly.
-//   - The fast path (immediate.go) is for any other blocking call with one eager message in host memory, while no
-//     goroutine is polling. It skips the queues and the poller.
+//   - The direct path (direct.go) is for a blocking call with one eager message in host memory, while no goroutine is
+//     polling. The caller writes or reads the peer's lane in shared memory itself.
 //   - All other calls become transfers, which the poller advances.
 //
 // # Progress
 //
 // One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller that
 // waits for its own transfer or, if there is none, a background goroutine that [progress.Set] starts. No
-// goroutine polls all the time, because it would use CPU time even while the rank has nothing to do. poller.go
-// has the rules and an example. The poller reads from a peer only while it expects something from that peer
+// goroutine polls all the time, because it would use CPU time even while the rank has nothing to do. Package
+// progress has the rules. The poller reads from a peer only while it expects something from that peer
 // (incoming.go). For a receive from any source, it reads from all peers in turn (turns.go).
 //
 // # Terms
@@ -71,7 +69,7 @@
 //	charge    what a message costs in credit
 //	request   a send or receive that is posted to a transport
 //	step      one round of posting requests and polling for completions
-//	packet    a header, and the inline data of a message of up to MaxBuffered bytes
+//	packet    a header, and the data of a message of up to MaxBuffered bytes, or up to 16 KiB on the direct path
 //	body      longer data, which follows its packet in requests that are called fragments
 //	bundle    several packets in one request, as RDMA uses them
 //	route     a transport, and what the peers on it share
@@ -79,10 +77,9 @@
 // # Reading order
 //
 // op.go and packet.go define what the other files work on, and list.go and channel.go the queues that hold it.
-// engine.go, transfer.go and shutdown.go have the entry points, account.go records their waits, and overdue.go
-// handles their deadlines. They use these components, from the top down:
+// direct.go, engine.go, transfer.go and shutdown.go have the entry points, account.go records their waits, and
+// overdue.go handles their deadlines. They use these components, from the top down:
 //
-//	fastPath    transfers an eager message without the queues and the poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits
 //	dispatcher  runs the protocols, one step at a time
 //	connector   dials and accepts

@@ -101,7 +101,10 @@ type Engine struct {
 	connector  connector
 	dispatcher dispatcher
 	poller     poller
-	fast       fastPath
+
+	// These fields are for the direct path.
+	patience   int // the number of times that a call polls a lane before it becomes a transfer
+	unrecorded unrecordedReceive
 
 	freeBlocking freeList[blockingTransfer]
 	starts       uint64       // counts the calls of Start, which poller.calls omits
@@ -136,7 +139,6 @@ func New(cfg Config) *Engine {
 		connector:  &e.connector,
 		dispatcher: &e.dispatcher,
 	}
-	e.fast = fastPath{cfg: &e.cfg, tracker: &e.Tracker, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
 
 	e.Init(cfg.Heap, cfg.Progress, &e.poller)
 	return e
@@ -154,8 +156,9 @@ func (e *Engine) open() {
 	e.peers.byRank = make([]*peer, e.cfg.Size)
 	e.connector.ctx, e.connector.cancel = e.cfg.Health.Bind(context.Background())
 	e.dispatcher.completions = make([]transport.Completion, pollBatch)
-	if !e.cfg.Host.Oversubscribed() { // otherwise the sender may be waiting for this CPU
-		e.fast.polls = lane.PollsPerMicrosecond()
+	e.patience = 1
+	if !e.cfg.Host.Oversubscribed() { // otherwise the peer may be waiting for this CPU
+		e.patience += patienceMicroseconds * lane.PollsPerMicrosecond()
 	}
 	e.poller.wakeup = make(chan struct{}, 1)
 	e.poller.spinner = progress.NewSpinner(e.cfg.Host)
@@ -167,33 +170,12 @@ type blockingTransfer struct {
 	op progress.Operation
 }
 
-// Do transfers messages and waits for them. The status is that of the last receive or probe to match.
+// Do runs messages as one transfer and waits for it. The status is that of the last receive or probe to match.
 func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	e.Lock()
 	defer e.Unlock()
 
 	e.poller.calls++
-	if len(messages) == 1 {
-		m := &messages[0]
-		if p := e.immediatePeer(ctx, m); p != nil {
-			if e.cfg.Log.Observed() {
-				e.fast.attemptStart = observe.Now()
-			}
-			if m.Kind == Send && e.fast.trySend(p, m) {
-				return Status{}, e.finishSend(ctx, p, m)
-			}
-			if m.Kind != Send && e.fast.tryRecv(p, m) {
-				return e.finishRecv(ctx, p, m)
-			}
-		}
-	}
-
-	e.fast.hasPolled = false
-	return e.doQueued(ctx, messages)
-}
-
-// doQueued implements Do for messages that cannot skip the queues.
-func (e *Engine) doQueued(ctx context.Context, messages []Message) (Status, error) {
 	e.lineUpSenders(messages)
 	b := e.beginBlocking(ctx)
 	defer e.freeBlocking.put(b)
@@ -303,7 +285,8 @@ func (e *Engine) readAhead(t *Transfer) {
 
 // begin makes t an empty transfer that completes o.
 func (e *Engine) begin(ctx context.Context, t *Transfer, o *progress.Operation, r progress.Resources) {
-	e.fast.recordReceive()
+	e.recordReceive()
+	e.poller.listens = false
 
 	*t = Transfer{e: e, operation: o}
 	e.Begin(ctx, o, t, r)
@@ -339,7 +322,7 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 	if t.sends {
 		e.flushSends(t)
 	}
-	if t.operation.Complete() && !e.poller.polling { // a peer that stays active would slow down the fast path
+	if t.operation.Complete() && !e.poller.polling { // a peer that stays active would slow down the direct path
 		e.dispatcher.dropIdlePeers()
 	}
 	e.poller.wake()
@@ -405,7 +388,7 @@ func (e *Engine) Pending() (operations []observe.Operation) {
 	e.Lock()
 	defer e.Unlock()
 
-	e.fast.recordReceive() // the flight recorder reads its history next
+	e.recordReceive() // the flight recorder reads its history next
 
 	type stream struct {
 		peer  int
@@ -504,7 +487,7 @@ func (e *Engine) Close() error {
 	defer e.Unlock()
 
 	e.Stop()
-	e.fast.recordReceive() // now, or Pending might record it later, while the log's account is being closed
+	e.recordReceive() // now, or Pending might record it later, while the log's account is being closed
 	if !e.isOpen() {
 		e.dispatcher.stop()
 		return nil

@@ -42,21 +42,24 @@ func (p *peer) awaitsLane() bool {
 	return p.lane != nil && p.canPost() && p.in.outstanding() == 0 && p.takesPacket()
 }
 
-// readHeader decodes and validates the header of the first of some packets from p, and returns the length of that
-// packet. It has no effect on p.
-func (p *peer) readHeader(h *header, packets []byte) (int, error) {
-	if err := h.parse(packets); err != nil {
+// readHeader decodes and validates a header from p, which rest more bytes follow, and returns how many of those belong to
+// its packet. It has no effect on p.
+func (p *peer) readHeader(h *header, encoded []byte, rest int) (inline int, err error) {
+	if err := h.parse(encoded); err != nil {
 		return 0, protocolError(p, "%w", err)
 	}
 	if h.kind == dataPacket && !p.awaitsData(h.length) {
 		return 0, protocolError(p, "received %d bytes of data that were not asked for", h.length)
 	}
 
-	want := headerSize + p.inlineLength(h)
-	if len(packets) < want || (len(packets) > want && !p.route.bundles) {
-		return 0, protocolError(p, "received a packet of %d bytes, want %d", len(packets), want)
+	inline = p.inlineLength(h)
+	if isWhole := p.lane != nil && h.kind == messagePacket && rest == h.length; isWhole {
+		inline = rest
 	}
-	return want, p.checkCredit(h)
+	if rest < inline || (rest > inline && !p.route.bundles) {
+		return 0, protocolError(p, "received a packet of %d bytes, want %d", headerSize+rest, headerSize+inline)
+	}
+	return inline, p.checkCredit(h)
 }
 
 // awaitsData reports whether the next data packet from p may have n bytes. It belongs to the oldest cleared receive.

@@ -97,6 +97,12 @@ func (q *keyedQueue) find(key int) *op {
 	if key == Any {
 		return q.head()
 	}
+	if q.len == 1 { // such as a receive for a stop message, which every other message passes
+		if o := q.first.op; o.key == key || o.key == Any {
+			return o
+		}
+		return nil
+	}
 	if len(q.index) > 0 {
 		if same, ok := q.index[key]; ok {
 			return same.head()

@@ -124,8 +124,11 @@ func (o *op) isRecorded() bool { return o.Kind <= Probe }
 func (m *Message) accepts(tag int) bool { return m.Tag == tag || m.Tag == Any }
 
 // Name returns the name of m in errors and events.
-func (m *Message) Name() string {
-	switch m.Kind {
+func (m *Message) Name() string { return m.Kind.Name() }
+
+// Name returns the name of such a message in errors and events.
+func (k Kind) Name() string {
+	switch k {
 	case Send:
 		return observe.Send
 	case Probe, poll:

@@ -161,8 +161,14 @@ func (p *peer) addPacket(h *header, inline []byte) error {
 			h.flags |= flagReceivesAhead
 		}
 	}
-	p.putHeader(h, packet)
-	p.noteSent(h)
+	h.matched = p.credit.matched
+	h.extra = p.credit.extraIn
+	h.flags |= p.flags()
+	h.put(packet)
+
+	p.credit.reported = h.matched
+	p.sentStarved = h.flags&flagStarved != 0
+	p.end.sent(h.flags)
 
 	out.filled += len(packet)
 	if hasRoom := out.filled+maxPacketSize <= p.route.packetBufSize; hasRoom {
@@ -183,37 +189,4 @@ func (p *peer) postPacketBuf() error {
 	tr := transport.Request{Region: p.packetRegion, Off: p.out.nextPacketBuf(p.route), Len: p.out.filled}
 	p.out.filled = 0
 	return p.out.post(p.conn, tr, request{})
-}
-
-// inject is like addPacket, but sends the packet at once and without a request. It reports whether the connection
-// could do that. If not, nothing has changed.
-func (p *peer) inject(h *header, inline []byte) bool {
-	if p.lane == nil || p.out.outstanding() > 0 {
-		return false
-	}
-
-	encoded := p.injected[:]
-	p.putHeader(h, encoded)
-	if sent := p.lane.TrySend(encoded, inline, p.out.posted); !sent {
-		return false
-	}
-
-	p.out.skip()
-	p.noteSent(h)
-	return true
-}
-
-// putHeader completes h with the credit and the flags, and encodes it into b.
-func (p *peer) putHeader(h *header, b []byte) {
-	h.matched = p.credit.matched
-	h.extra = p.credit.extraIn
-	h.flags |= p.flags()
-	h.put(b)
-}
-
-// noteSent records what p learns from h.
-func (p *peer) noteSent(h *header) {
-	p.credit.reported = h.matched
-	p.sentStarved = h.flags&flagStarved != 0
-	p.end.sent(h.flags)
 }

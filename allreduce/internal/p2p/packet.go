@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -17,7 +18,7 @@ const (
 	// MaxTag is the largest tag.
 	MaxTag = math.MaxInt32
 
-	headerSize    = 32
+	headerSize    = extension.LaneHeaderSize
 	maxPacketSize = headerSize + MaxBuffered
 
 	// messageOverhead is the charge for an eager message in addition to its length. It stands for the
@@ -96,7 +97,8 @@ type header struct {
 	// extra is the number of bytes by which the peer's credit limit exceeds its initial value.
 	extra int
 	// length is the number of bytes of data in the packet. Those of a message of up to MaxBuffered bytes
-	// are appended to the header. Others follow in transport requests of their own, called fragments.
+	// are appended to the header, and on a lane, those of a message packet of up to extension.MaxLanePayload bytes may be.
+	// Others follow in transport requests of their own, called fragments.
 	length int
 
 	// These describe the message of a message or announce packet.
@@ -136,24 +138,23 @@ func (h *header) put(b []byte) {
 	le.PutUint64(b[24:], sizeOrNumber)
 }
 
-// putShortHeader is like put for a message packet of size bytes, without flags or extra credit.
-func putShortHeader(b *[headerSize]byte, matched uint32, tag int, datatype reduce.Type, size int) {
+// putPlainHeader is like put for a status packet or a message packet of size bytes, without flags or extra credit.
+func putPlainHeader(b *[headerSize]byte, kind packetKind, matched uint32, tag int, datatype reduce.Type, size int) {
 	le := binary.LittleEndian
-	le.PutUint64(b[0:], uint64(messagePacket)|uint64(matched)<<32)
+	le.PutUint64(b[0:], uint64(kind)|uint64(matched)<<32)
 	le.PutUint64(b[8:], uint64(size)|uint64(tag)<<32)
 	le.PutUint64(b[16:], uint64(datatype))
 	le.PutUint64(b[24:], uint64(size))
 }
 
-// matchShortHeader reports whether b is a result of putShortHeader for the given arguments, and returns the remaining one.
-func matchShortHeader(b *[headerSize]byte, tag int, datatype reduce.Type, size int) (matched uint32, ok bool) {
+// parsePlainMessage is like parse, but accepts only the header of a message packet without flags or extra credit. It leaves
+// s.Source unset.
+func parsePlainMessage(b *[headerSize]byte) (s Status, matched uint32, ok bool) {
 	le := binary.LittleEndian
-	first := le.Uint64(b[0:])
-	difference := uint64(uint32(first)) ^ uint64(messagePacket)
-	difference |= le.Uint64(b[8:]) ^ (uint64(size) | uint64(tag)<<32)
-	difference |= le.Uint64(b[16:]) ^ uint64(datatype)
-	difference |= le.Uint64(b[24:]) ^ uint64(size)
-	return uint32(first >> 32), difference == 0
+	first, length, tag := le.Uint64(b[0:]), le.Uint32(b[8:]), le.Uint32(b[12:])
+	s = Status{Tag: int(tag), Type: reduce.Type(le.Uint64(b[16:])), Bytes: int(length)}
+	ok = uint32(first) == uint32(messagePacket) && length <= maxUnmatchedData && tag <= MaxTag && le.Uint64(b[24:]) == uint64(length)
+	return s, uint32(first >> 32), ok
 }
 
 // parse decodes the header at the start of b into a zero h, and checks everything that does not depend on

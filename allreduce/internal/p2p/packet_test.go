@@ -43,28 +43,33 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// The sender and the receiver of a message choose independently whether to take the short path.
-func TestShortHeaderEqualsGeneralOne(t *testing.T) {
+// The sender and the receiver of a message choose independently whether to take the direct path.
+func TestPlainHeaderEqualsGeneralOne(t *testing.T) {
 	random := testenv.Rand(t)
 	for range 100 {
-		size := random.IntN(MaxBuffered + 1)
+		size := random.IntN(maxEagerLimit + 1)
 		h := header{kind: messagePacket, matched: random.Uint32(), tag: random.IntN(MaxTag), datatype: reduce.Float32, length: size, size: size}
 
-		var general, short [headerSize]byte
+		var general, plain [headerSize]byte
 		h.put(general[:])
-		putShortHeader(&short, h.matched, h.tag, h.datatype, size)
-		require.Equal(t, general, short)
+		putPlainHeader(&plain, h.kind, h.matched, h.tag, h.datatype, size)
+		require.Equal(t, general, plain)
 
-		matched, ok := matchShortHeader(&general, h.tag, h.datatype, size)
-		require.True(t, ok)
-		require.Equal(t, h.matched, matched)
-
-		// Any other bit than those of matched makes it another message.
-		for bit := range 8 * headerSize {
+		// Both parsers agree on this header, and on each that differs in one bit.
+		for bit := -1; bit < 8*headerSize; bit++ {
 			other := general
-			other[bit/8] ^= 1 << (bit % 8)
-			_, ok := matchShortHeader(&other, h.tag, h.datatype, size)
-			require.Equal(t, bit >= 32 && bit < 64, ok, "bit %d", bit)
+			if bit >= 0 {
+				other[bit/8] ^= 1 << (bit % 8)
+			}
+			var want header
+			isPlain := want.parse(other[:]) == nil && want.kind == messagePacket && want.flags == 0 && want.extra == 0
+
+			s, matched, ok := parsePlainMessage(&other)
+			require.Equal(t, isPlain, ok, "bit %d", bit)
+			if ok {
+				require.Equal(t, Status{Tag: want.tag, Type: want.datatype, Bytes: want.size}, s, "bit %d", bit)
+				require.Equal(t, want.matched, matched, "bit %d", bit)
+			}
 		}
 	}
 }

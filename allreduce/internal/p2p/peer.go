@@ -26,10 +26,10 @@ type peer struct {
 	conn         transport.Conn
 	lane         extension.MessageLane  // of conn, or nil
 	idlePolls    uint                   // of lane; see dispatcher.readLane
-	packetBufs   []byte                 // for packets: an incoming packet buffer, and then the outgoing ones
+	packetBufs   []byte                 // for packets: the outgoing packet buffers, and then the incoming one
 	unread       []byte                 // the packets in the incoming packet buffer that have not been handled
 	packetRegion transport.MemoryRegion // nil until the first request
-	injected     [headerSize]byte       // the header that inject or SendShort has encoded last
+	injected     [headerSize]byte       // the latest header of the direct path
 	out, in      channel
 
 	// Messages to the peer; see op for the lists.

@@ -74,7 +74,7 @@ func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 	if c, ok := conn.(extension.LaneConn); ok && !p.route.bundles {
 		p.lane = c.Lane()
 	}
-	if !p.route.local && pt.limits.extra > 0 {
+	if !p.route.local && p.lane == nil && pt.limits.extra > 0 {
 		p.credit.shared = &pt.limits
 	}
 	close(p.established)

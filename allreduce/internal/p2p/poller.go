@@ -15,39 +15,13 @@ import (
 // "The poller" also means the goroutine itself. There is at most one at a time, and it advances all transfers,
 // not only its own. In the terms of package progress, the Engine is a scheduler and the poller is its driver.
 //
-// The role passes between goroutines by these rules:
-//
-//  1. A caller that has to wait for its transfer becomes the poller if there is none. Otherwise it sleeps until
-//     its transfer completes or it is woken to poll. Start never makes its caller the poller.
-//  2. A caller stops polling when its transfer completes or its context is done. If work remains, it wakes the
-//     first sleeping caller that does not wait for a rare message (see rule 4).
-//  3. If there is no such caller, or if Start has added work while nobody polls, the Engine is unattended, and
-//     package progress decides when to hand it off. The handoff wakes the first sleeping caller to poll. If
-//     none sleeps, a background goroutine polls until no work is left. Until then, short calls such as
-//     TryProbe, and callers that wait in other schedulers, make single steps without becoming the poller.
-//  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
-//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. The
-//     first is that another caller begins an ordinary wait; that caller then becomes the poller. The second is
-//     that a send or TryProbe needs the transports while the Engine has nothing to do but wait for messages.
-//     The background goroutine gives up in the same two cases.
-//
-// Rule 4 exists because taking the transports from a blocked poller costs as much as a hundred short messages.
-// Suppose that goroutine A waits all day for a stop message, while B sends requests and receives replies:
-//
-//   - A calls Recv first, becomes the poller, and blocks in the transport.
-//   - In B's first three calls, A stays the poller. Each Send has to wake A to borrow the transports, and each
-//     Recv sleeps until A has read the reply.
-//   - With B's fourth call, A's message counts as rare. A stops polling and sleeps.
-//   - B now polls for itself whenever it has to wait, and nobody polls between its calls. If the stop message
-//     arrives, one of B's next calls reads it and wakes A (see maxSkipped).
-//   - B stops calling. Package progress notices within about 200 µs, and A becomes the poller again. If B resumes, A
-//     gives way at B's first call, because A's message still counts as rare.
+// The role passes between goroutines by the rules of that package.
 //
 // Goroutines of the Engine itself, such as one that has dialed a peer, never poll. They call notify, which
 // wakes the poller or, if there is work and no poller, finds one without delay.
 //
 // The poller holds the Engine's lock, except between steps and while it is blocked. Whoever stops polling must
-// call ensure, which applies rules 2 and 3.
+// call ensure, which finds the next poller.
 type poller struct {
 	cfg        *Config
 	tracker    *progress.Tracker
@@ -61,10 +35,11 @@ type poller struct {
 	polling bool // there is a poller
 	blocked bool // the poller has released the lock but owns the transports
 	woken   bool // wake was called since the poller entered block
+	listens bool // dispatcher.onlyListens has held since the latest transfer began, and since the latest ensure
 	claims  int  // goroutines in requestTransports
 	callers int  // goroutines in await
 
-	calls        uint64 // counts the calls of Do, TryProbe and Await; see awaitsRareMessage
+	calls        uint64 // counts the calls of Do, TryProbe and Await, and the direct ones; see awaitsRareMessage
 	callsAtStart uint64 // their number at the latest call of Start
 
 	own      *Transfer     // the transfer for which the poller waits; nil for the background goroutine
@@ -115,10 +90,15 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 // unmatched receives or probes left, and several other calls have begun since the wait did. A nil t stands for
 // the background goroutine, for which the result is always true.
 func (p *poller) awaitsRareMessage(t *Transfer) bool {
-	return t == nil || (t.unmatched == t.remaining && p.calls-t.callsBefore >= minPassingCalls)
+	return t == nil || (t.unmatched == t.remaining && p.hasPassed(t.callsBefore))
 }
 
-// shouldYield reports whether the poller should leave the transports to another caller; see rule 4 of poller.
+// hasPassed reports whether so many calls have begun since p.calls had the given value that a message which was already
+// wanted then counts as rare.
+func (p *poller) hasPassed(calls uint64) bool { return p.calls-calls >= minPassingCalls }
+
+// shouldYield reports whether the poller should leave the transports to another caller. That is so if it waits
+// for a rare message, and another caller waits for an ordinary one, or needs the transports for a send or TryProbe.
 // own is the transfer for which the poller waits, or nil for the background goroutine.
 func (p *poller) shouldYield(own *Transfer) bool {
 	if !p.awaitsRareMessage(own) {
@@ -135,6 +115,14 @@ func (p *poller) nextPoller() *Transfer {
 		}
 	}
 	return nil
+}
+
+// tryPassListeners reports whether a message may take the direct path although the Engine has pending work. It
+// may if that work is only waiting for messages, and maxSkipped has not been reached.
+func (p *poller) tryPassListeners() bool {
+	p.listens = p.listens || p.dispatcher.onlyListens()
+	p.dispatcher.skipped++
+	return p.listens && p.ops.err == nil && p.dispatcher.skipped <= maxSkipped
 }
 
 // enterWait tells the log that a caller waits for t, so that errors and status reports name its peer.
@@ -182,6 +170,7 @@ func (p *poller) sleep(ctx context.Context, t *Transfer, w *progress.Wait) {
 // not wait for a rare message. If there is none, it reports the Engine as unattended, and [progress.Set]
 // decides when to call DriveInBackground.
 func (p *poller) ensure() {
+	p.listens = false
 	if p.polling || !p.dispatcher.needsPoller() {
 		p.tracker.HaveDriver()
 		return
@@ -224,7 +213,7 @@ func (p *poller) Poll(includeRare bool) (needsDriver bool) {
 	if !p.ownsTransports() || p.cfg.Health.Err() != nil || slices.ContainsFunc(p.peers.active, movesLongMessage) {
 		return true
 	}
-	if isRare := p.calls-p.callsAtStart >= minPassingCalls && p.dispatcher.onlyListens(); isRare && !includeRare {
+	if isRare := p.hasPassed(p.callsAtStart) && p.dispatcher.onlyListens(); isRare && !includeRare {
 		return false
 	}
 

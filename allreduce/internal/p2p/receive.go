@@ -19,9 +19,10 @@ func (d *dispatcher) postReceives(p *peer) error {
 			}
 		}
 		if len(p.unread) == 0 {
-			return p.in.post(p.conn, transport.Request{Region: p.packetRegion, Len: p.route.packetBufSize}, request{})
+			off := p.route.incomingPacketBuf()
+			return p.in.post(p.conn, transport.Request{Region: p.packetRegion, Off: off, Len: len(p.packetBufs) - off}, request{})
 		}
-		if err := d.handlePacket(p, p.unread); err != nil {
+		if err := d.handleFirstPacket(p, p.unread); err != nil {
 			return err
 		}
 	}
@@ -31,7 +32,7 @@ func (d *dispatcher) postReceives(p *peer) error {
 // readLane handles the next packet from p where it lies in the lane, if it has arrived. done is false if the caller must post
 // a request for that packet instead.
 //
-// A posted request would keep later receives off the fast path. It is needed only for sleeping in the transport, and for
+// A posted request would keep later receives off the direct path. It is needed only for sleeping in the transport, and for
 // learning that the connection has failed. A caller that never sleeps therefore posts one after many idle polls.
 func (d *dispatcher) readLane(p *peer) (done bool, err error) {
 	const maxIdlePolls = 1 << 12
@@ -39,18 +40,19 @@ func (d *dispatcher) readLane(p *peer) (done bool, err error) {
 		return true, nil
 	}
 
-	packet := p.lane.Next(1, 0, p.in.completed)
-	if packet == nil || len(packet) > maxPacketSize {
+	encoded, rest := p.lane.Next(1, 0, p.in.completed)
+	if encoded == nil {
 		p.idlePolls++
 		return !d.sleepy && p.idlePolls%maxIdlePolls != 0, nil
 	}
 
 	// A message is copied at once, but the bytes of a reference are needed later.
-	if len(packet) > 0 && packetKind(packet[0]) != messagePacket {
-		packet = p.packetBufs[:copy(p.packetBufs, packet)]
+	if packetKind(encoded[0]) != messagePacket {
+		buf := p.packetBufs[p.route.incomingPacketBuf():]
+		rest = buf[:copy(buf, rest)]
 	}
 	p.in.skip()
-	err = d.handlePacket(p, packet)
+	err = d.handlePacket(p, encoded[:], rest)
 	p.unread = nil
 	p.lane.Take()
 	if err != nil {
@@ -67,7 +69,7 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 		return protocolError(p, "received request %d, want %d", c.Seq, seq)
 	}
 	if r.op == nil {
-		return d.handlePacket(p, p.packetBufs[:c.N])
+		return d.handleFirstPacket(p, p.packetBufs[p.route.incomingPacketBuf():][:c.N])
 	}
 
 	if c.N != r.n {
@@ -86,15 +88,21 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 	return nil
 }
 
-// handlePacket acts on the first of some packets from p, and leaves the others unread.
-func (d *dispatcher) handlePacket(p *peer, packets []byte) error {
+// handleFirstPacket acts on the first of some packets from p, and leaves the others unread.
+func (d *dispatcher) handleFirstPacket(p *peer, packets []byte) error {
+	n := min(len(packets), headerSize)
+	return d.handlePacket(p, packets[:n], packets[n:])
+}
+
+// handlePacket acts on the packet from p with the given header. rest holds its inline data, and any further packets.
+func (d *dispatcher) handlePacket(p *peer, encoded, rest []byte) error {
 	var h header
-	n, err := p.readHeader(&h, packets)
+	n, err := p.readHeader(&h, encoded, len(rest))
 	if err != nil {
 		return err
 	}
-	inline := packets[headerSize:n]
-	p.unread = packets[n:]
+	inline := rest[:n]
+	p.unread = rest[n:]
 
 	switch h.kind {
 	case messagePacket, announcePacket:
@@ -182,7 +190,7 @@ func (d *dispatcher) receiveData(o *op, n int, inline []byte) error {
 	switch {
 	case n == 0:
 		return nil
-	case !o.isInline():
+	case len(inline) == 0:
 		return o.peer.in.beginBody(o, n)
 	}
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -61,17 +62,17 @@ func TestBypass(t *testing.T) {
 	assert.EqualValues(t, 1+3*3+2, operations[len(operations)-1].Seq)
 }
 
-// Sizes of bodies that need no request, that a few polls complete, and that exceed the connection's buffers.
+// Sizes of data that joins its header, that fits in the connection's buffers, and that exceeds them.
 const (
-	shortBody  = medium
-	polledBody = 100 << 10
-	longBody   = maxEager
+	shortBody    = extension.MaxLanePayload
+	bufferedBody = 100 << 10
+	longBody     = maxEager
 )
 
 // TestBypassWithBody receives each kind of body into a longer buffer, and checks the flight record.
 func TestBypassWithBody(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
-	for i, n := range []int{shortBody, polledBody, longBody} {
+	for i, n := range []int{shortBody, bufferedBody, longBody} {
 		src, dst := random(n), make([]byte, n+1)
 		a.spy.forget()
 		sending := a.do(send(src, b))
@@ -82,7 +83,7 @@ func TestBypassWithBody(t *testing.T) {
 		sending.succeeds()
 		assert.Equal(t, n, status.Count)
 		assertSame(t, append(src, 0), dst)
-		assert.Equal(t, n != shortBody, a.spy.callsOn(postSend, mem.Bytes(src)) > 0, "whether %d bytes were posted", n)
+		assert.Equal(t, n == longBody, a.spy.callsOn(postSend, mem.Bytes(src)) > 0, "whether %d bytes were posted", n)
 
 		for _, r := range []*rank{a, b} {
 			operations := r.FlightRecord().Operations
@@ -90,6 +91,36 @@ func TestBypassWithBody(t *testing.T) {
 			assert.EqualValues(t, 2+i, last.Seq)
 			assert.Equal(t, n, last.Bytes)
 		}
+	}
+}
+
+// TestBypassMeetsTransfer sends messages around the limit of one piece to receives that cannot take the direct path.
+func TestBypassMeetsTransfer(t *testing.T) {
+	g := newGPU(t)
+	a, b := joinOverSharedMemory(t, nil)
+	for _, n := range []int{maxInline + 1, shortBody, shortBody + 1} {
+		src := random(n)
+
+		// The receiver sleeps with a posted request.
+		dst := make([]byte, n)
+		receiving := b.do(recv(dst, a))
+		eventually(t, func() bool { return b.spy.waiting.Load() > 0 })
+		a.do(send(src, b)).succeeds()
+		receiving.succeeds()
+		assertSame(t, src, dst)
+
+		// The message is stored first.
+		dst = make([]byte, n)
+		a.do(send(src, b)).succeeds()
+		_, err := b.Probe(t.Context(), a.Rank(), 0)
+		require.NoError(t, err)
+		b.do(recv(dst, a)).succeeds()
+		assertSame(t, src, dst)
+
+		onGPU := g.alloc(n)
+		a.do(send(src, b)).succeeds()
+		b.do(recvMemory(onGPU, a)).succeeds()
+		assertSame(t, src, g.Host(onGPU))
 	}
 }
 
@@ -283,7 +314,7 @@ func TestObservedMessagesBypassTheQueues(t *testing.T) {
 	assert.NotEmpty(t, b.spy.buffers(tryRecv))
 	assert.EqualValues(t, 4, events.ended.Load())
 
-	for _, n := range []int{shortBody, polledBody, longBody} {
+	for _, n := range []int{shortBody, bufferedBody, longBody} {
 		sending := a.do(send(random(n), b))
 		b.do(recv(make([]byte, n), a)).succeeds()
 		sending.succeeds()
@@ -313,7 +344,7 @@ func TestInaccessibleBuffer(t *testing.T) {
 			return a.wait(a.start(recv(x, b)))
 		},
 	} {
-		for _, n := range []int{small, shortBody, polledBody} {
+		for _, n := range []int{small, shortBody, bufferedBody} {
 			t.Run(fmt.Sprint(name, "/", n), func(t *testing.T) {
 				x := inaccessible(t, n)
 				a, b := joinOverSharedMemory(t, nil)

@@ -284,7 +284,7 @@ type spyLane struct {
 	tr *spyTransport
 }
 
-func (l spyLane) TrySend(header, payload []byte, seq uint32) bool {
+func (l spyLane) TrySend(header *[extension.LaneHeaderSize]byte, payload []byte, seq uint32) bool {
 	defer l.tr.acquire(trySend)()
 	ok := l.MessageLane.TrySend(header, payload, seq)
 	if ok {
@@ -293,7 +293,7 @@ func (l spyLane) TrySend(header, payload []byte, seq uint32) bool {
 	return ok
 }
 
-func (l spyLane) Next(polls, expected int, seq uint32) []byte {
+func (l spyLane) Next(polls, expected int, seq uint32) (*[extension.LaneHeaderSize]byte, []byte) {
 	defer l.tr.acquire(tryRecv)()
 	return l.MessageLane.Next(polls, expected, seq)
 }
@@ -302,6 +302,16 @@ func (l spyLane) Take() {
 	defer l.tr.acquire(tryRecv)()
 	l.MessageLane.Take()
 	_ = l.tr.spy.call(tryRecv, mem.Memory{}) // too late to fail
+}
+
+func (l spyLane) SendBody(b []byte, polls int, seq uint32) bool {
+	defer l.tr.acquire(trySend)()
+	return l.MessageLane.SendBody(b, polls, seq)
+}
+
+func (l spyLane) RecvBody(b []byte, polls int, seq uint32) bool {
+	defer l.tr.acquire(tryRecv)()
+	return l.MessageLane.RecvBody(b, polls, seq)
 }
 
 type spyRegion struct {

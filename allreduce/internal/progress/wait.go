@@ -33,6 +33,10 @@ func NewSpinner(host transport.Host) spinwait.Spinner {
 	}
 }
 
+// PollBriefly is like [Wait.Spin] for a caller that waits for only some microseconds, and so never yields or polls for rare
+// messages. The caller must hold no scheduler's lock.
+func (s *Set) PollBriefly() { s.pollUnattended(false) }
+
 // A Wait is the state of one call that may have to wait. It is not safe for concurrent use. The call uses it like
 // this:
 //
