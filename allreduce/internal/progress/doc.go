@@ -13,24 +13,18 @@
 // # Rules
 //
 //  1. Start sends at once what it can send without blocking, and leaves the scheduler unattended.
-//  2. A caller that has to wait drives its own scheduler, unless that has a driver. Between its own polls, it
-//     polls all unattended schedulers ([Wait.Spin]). It holds no scheduler's lock meanwhile, and takes each only
-//     with TryLock. A TryProbe that finds nothing polls them once ([Set.Poll]).
-//  3. A poll never blocks, and copies or reduces at most a few MiB for each peer. If a scheduler has other work,
-//     such as a larger collective, a user-defined operator or a failure to publish, the polling caller hands it
-//     off at once.
-//  4. Before a caller blocks, it hands off all unattended schedulers ([Wait.Begin]), because it cannot sleep on
-//     several transports. It blocks after it has polled for 250 µs, or as soon as no scheduler is unattended. A
-//     store operation blocks at once, and a call of Work.Done counts as blocked until the work completes.
-//  5. A scheduler that the program's calls have not advanced for [HandoffDelay] is handed off. A timer notices
-//     that or, while some goroutine is blocked, the more punctual Tracker.standBy. Occasional calls are enough
-//     to notice a message but not to move a long one, so they postpone the handoff of messages only while all
-//     pending ones have yet to arrive.
-//  6. Work that no call is about to follow is handed off at once ([Tracker.HandOff]): a new connection for
-//     messages, a peer's signal, and a collective of 16 MiB or more.
-//  7. A receive that several other calls have passed waits for a rare message, such as a request to stop. It
-//     must not slow down those calls. Other callers poll it only after they have waited for 50 µs, and a driver
-//     that waits only for rare messages gives way to any other caller; see poller in package p2p.
+//  2. A caller that has to wait drives its own scheduler until its operation completes or its context is done. If
+//     the scheduler has a driver, the caller sleeps, and a driver that leaves wakes a sleeping caller to take over.
+//  3. Between its own polls, a caller polls all unattended schedulers ([Wait.Spin]), and so does a TryProbe that
+//     finds nothing. Such a poll takes the lock only with TryLock, never blocks, and moves at most a few MiB for
+//     each peer.
+//  4. An unattended scheduler is handed off when polls cannot be expected to finish its work:
+//     before a caller blocks, which it does after polling for 250 µs ([Wait.Begin]);
+//     at once if the work is too long for a poll, or no call is about to follow it ([Tracker.HandOff]);
+//     and when no call has advanced it for [HandoffDelay].
+//  5. A receive that four other calls have passed waits for a rare message, such as a request to stop, and must
+//     not slow down those calls. They poll for it only now and then, which counts as advancing it, and a driver
+//     that waits only for rare messages gives way to any other caller.
 //
 // How a goroutine yields and sleeps once it blocks is up to its transport, which uses package spinwait.
 //
@@ -40,10 +34,18 @@
 //
 //   - A calls Wait 10 µs later. It completes the AllReduce itself, and the timer finds nothing to do.
 //   - A calls Recv, and the peer sends only after the AllReduce. A polls the messages and the AllReduce in turn
-//     (rule 2). If the peer is late by more than 250 µs, the AllReduce gets a driver, and A sleeps (rule 4).
-//   - A computes for a second. The timer fires, and the AllReduce completes in the background (rule 5).
+//     (rule 3). If the peer is late by more than 250 µs, the AllReduce gets a driver, and A sleeps (rule 4).
+//   - A computes for a second. The timer fires, and the AllReduce completes in the background (rule 4).
 //
-// Now suppose that goroutine S has been blocked in Recv all day. If A calls Start and Wait in a tight loop, standBy
-// leaves the collectives to A for as long as one completes in every 100 µs. Once A starts a collective and turns
-// to other work, standBy hands it off within about 200 µs.
+// Now suppose that goroutine S has been blocked in Recv all day, for a stop message, and that A begins to send
+// requests and to receive replies. Taking the transports from a blocked driver costs as much as a hundred short
+// messages, which is the reason for rule 5:
+//
+//   - In A's first three calls, S stays the driver. Each Send has to wake S to borrow the transports, and each
+//     Recv sleeps until S has read the reply.
+//   - With A's fourth call, the message of S counts as rare. S stops driving and sleeps.
+//   - A now polls for itself. If the stop message arrives, one of A's next 65 calls reads it and wakes S. So does
+//     a collective that has waited for 50 µs.
+//   - A stops calling. While some goroutine is blocked, Tracker.standBy notices that within about 200 µs, which is
+//     more punctual than the timer. The handoff wakes S, which gives way again at A's next call.
 package progress
