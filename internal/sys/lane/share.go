@@ -55,16 +55,16 @@ const (
 	// MaxShared is the limit at which the number of parts still fits in claims.
 	MaxShared = 1 << 30
 
-	// A message has about partsPerLoan parts, within these limits in bytes. Each part costs the lender a system call, and the
-	// last one may keep the borrower waiting.
-	partsPerLoan = 2
-	minPart      = 32 << 10
-	maxPart      = 256 << 10
+	// The limits of a part in bytes. Each part costs the lender a system call, and Close may have to wait for one.
+	minPart = 32 << 10
+	maxPart = 1 << 20
 )
 
-// partSize returns the size in bytes of the parts of a message.
+// partSize returns the size in bytes of the parts of a message. They are equal and even in number, so that both ranks
+// finish together.
 func partSize(length int) int {
-	return min(max((length/partsPerLoan+pageSize)&^(pageSize-1), minPart), maxPart)
+	parts := 2 * (length/(2*maxPart) + 1)
+	return max((length/parts+pageSize)&^(pageSize-1), minPart)
 }
 
 // part returns the byte range of part i of a message.
