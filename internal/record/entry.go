@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -37,15 +38,15 @@ type entry struct {
 	stallPeer, stallStart, stallEnd uint64
 }
 
-// setCall makes e an untimed run of call. In a loop, e often holds such a run already.
+// setCall makes e an untimed run of call.
 func (e *entry) setCall(call *Collective) {
-	if e.template.Load() != call.Template {
+	if e.template.Load() != call.Template { // an atomic store is slow, and usually not needed in a loop
 		e.template.Store(call.Template)
 	}
-	store(&e.length, call.Length)
-	store(&e.countsHash, uint64(call.CountsHash))
-	store(&e.bytes, uint64(call.Bytes))
-	store(&e.start, 0)
+	lane.StoreRelease(&e.length, call.Length)
+	lane.StoreRelease(&e.countsHash, uint64(call.CountsHash))
+	lane.StoreRelease(&e.bytes, uint64(call.Bytes))
+	lane.StoreRelease(&e.start, 0)
 }
 
 func (e *entry) setEnd(end observe.Time, stall observe.Stall, err error) {

@@ -22,9 +22,9 @@ import (
 const (
 	// sampleInterval is the number of bytes that a lane carries between two samples. A sample takes as long
 	// as copying a few KiB.
-	sampleInterval = 128 << 10
+	sampleInterval = 512 << 10
 	// retryInterval replaces sampleInterval after an attempt that has found the counter unchanged.
-	retryInterval = 8 << 10
+	retryInterval = 32 << 10
 	// maxVotes is the limit of distance.votes. With 3, it takes two samples in a row to reverse a firm decision,
 	// so one sample that an interrupt has distorted does not.
 	maxVotes = 3

@@ -24,9 +24,9 @@ func (l *Lane) SendWithHeader(label uint64, header *[HeaderSize]byte, data []byt
 	fill(s, HeaderSize, data, label, minState(l.sent)|uint64(length), l.later())
 	l.sent++
 
-	// fill has prefetched only the lines that every slot has.
-	if prefetched := minSlotSize - slotHeaderSize; length > prefetched {
-		prefetch.Write(l.out.at(l.sent + 1).data[prefetched:length])
+	// fill has prefetched only the first line of the later slot.
+	if length > firstLineData {
+		prefetch.Write(l.out.at(l.sent + 1).data[firstLineData:length])
 	}
 }
 

@@ -151,14 +151,9 @@ const (
 // Stage copies data, which has at most Geometry.LargeBlock bytes, to a block, and reports whether there was a free one.
 // If not, the caller can wait for [Pool.Blocker]. Otherwise it must call [Lane.SendStaged] on exactly so many lanes of the
 // pool as there are readers, before it stages the next piece. Stage has no effect if reading data faults.
-func (l *Lane) Stage(data []byte, readers int) bool { return l.stage(nil, data, readers) }
-
-// StageWithHeader is like Stage for a piece with one reader that consists of header followed by data.
-func (l *Lane) StageWithHeader(header, data []byte) bool { return l.stage(header, data, 1) }
-
-func (l *Lane) stage(header, data []byte, readers int) bool {
+func (l *Lane) Stage(data []byte, readers int) bool {
 	p := l.pool
-	length := len(header) + len(data)
+	length := len(data)
 	c := p.classFor(length)
 	if c.len == 0 {
 		p.reclaim()
@@ -170,15 +165,13 @@ func (l *Lane) stage(header, data []byte, readers int) bool {
 	b := *c.last()
 	dst := p.bytes(b.id, length)
 	isFar := len(data) >= minNonTemporal && l.IsFar(len(data)) // also keeps the estimate current for other callers
-	b.bypassed = isFar && p.nonTemporal && !b.inCache && len(header) == 0
+	b.bypassed = isFar && p.nonTemporal && !b.inCache
 	if b.bypassed {
 		whole := len(data) &^ (CacheLine - 1)
 		copy(dst[whole:], data[whole:])
 		copyLines(dst, data[:whole])
-	} else if len(header) == 0 {
-		Copy(dst, data)
 	} else {
-		Copy(dst[copy(dst, header):], data)
+		Copy(dst, data)
 	}
 
 	c.len--

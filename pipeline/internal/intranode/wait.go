@@ -72,6 +72,10 @@ func (n *Node) Notify() {
 	}
 }
 
+// Nudge wakes the peers that have been asleep for a while, and needs no fence. It may miss one that is just falling asleep, so the
+// caller must still call Notify in the end. It is for a long operation, which would otherwise stall after each piece.
+func (n *Node) Nudge() { n.SharedMemory.Notify() }
+
 // wakeTransports wakes the peers that wait for local and remote ranks at once.
 func (n *Node) wakeTransports() {
 	for _, m := range n.toPeers {

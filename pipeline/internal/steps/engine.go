@@ -250,7 +250,7 @@ func (e *Engine) endPass(c *Call) {
 		e.returnLoans(c)
 		return
 	}
-	e.node.Notify() // a call with several pieces is within a host
+	e.node.Nudge() // a call with several pieces is within a host
 }
 
 // runStep runs s on its piece of the current pass, and reports whether it has done so.
