@@ -3,7 +3,6 @@ package allreduce
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/observe"
@@ -220,15 +219,17 @@ func (q *queue) tryRun(w *Work, done <-chan struct{}) bool {
 	q.Lock()
 	defer q.Unlock()
 
+	if s := w.slot; s != nil && s.origin.isBlocking && done != nil {
+		s.origin.done = done
+	}
+
 	// Leave a job to runFirst, which records its time.
 	if w.slot != nil && !q.driving && q.slots.at(0).isScript {
 		q.finishReady(true)
 	}
 
 	for w.slot != nil && !q.driving {
-		first := q.slots.at(0)
-		isOwnCall := first == w.slot && first.origin.isBlocking
-		if done != nil && done != first.origin.done && !isOwnCall {
+		if done != nil && done != q.slots.at(0).origin.done {
 			break
 		}
 		q.runFirst(false)
@@ -323,6 +324,5 @@ func (q *queue) isExpiring(w *Work) bool {
 	ctx := w.slot.op.Context()
 	q.Unlock()
 
-	deadline, ok := ctx.Deadline()
-	return (ok && !time.Now().Before(deadline)) || w.complete.Load()
+	return progress.IsPastDeadline(ctx) || w.complete.Load()
 }

@@ -90,7 +90,7 @@ func (g *Group) Explain(r Request) (Choice, error) {
 		protocol, reason := g.p2p.Explain(r.message().Data.Len())
 		return Choice{Protocol: string(protocol), Reason: reason}, nil
 	case barrierRequest:
-		r = barrierAllReduce()
+		r = g.barrier.request
 	}
 
 	var compiled planner.CompiledCall

@@ -79,7 +79,7 @@ type Group struct {
 	closing          atomic.Bool   // set by the first call of Close
 	closed           chan struct{} // closed when that call returns
 
-	// Only the driver of the queue uses the transports and these fields.
+	// The transports and these fields belong to the driver of the queue or, while there is none, to the holder of its lock.
 	short   planner.ShortCall // the script that runs alone
 	recent  recentCalls
 	barrier barrier
@@ -102,7 +102,6 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		closed:   make(chan struct{}),
 	}
 	g.wait.init(g.progress, conns.Host)
-	g.barrier.request = barrierAllReduce()
 	g.queue.init(g)
 	if conns.Runner != nil {
 		conns.Runner.OnQueued(g.queue.beginMore)
@@ -126,6 +125,7 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		planning.OnUnusable = g.warnOfUnusableAlgorithm
 	}
 	g.planner = planner.New(planning)
+	g.barrier.request = barrierAllReduce(g.planner.HasScripts())
 
 	memory := buffers.Config{
 		Heap:      &heap,

@@ -262,7 +262,7 @@ func (q *queue) Poll(bool) (needsDriver bool) {
 	g.log.SetOnWorker(true) // the calls have not held up the program
 	q.finishReady(false)
 	g.log.SetOnWorker(false)
-	return q.begun > 0 && q.slots.at(0).isScript && q.slots.at(0).short.Script.HasFailed()
+	return q.begun > 0 && q.slots.at(0).isFailing()
 }
 
 // abandonInFlight releases the buffers of the calls in flight, after the runner has been closed. The calls then fail like those

@@ -23,7 +23,7 @@ type prepared struct {
 	pins    *buffers.Pins // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
 	runs    atomic.Int32         // number of incomplete runs; a blocking collective that bypasses the queue is not counted
-	spare   atomic.Pointer[Work] // of the latest started run; see newWork
+	spare   atomic.Pointer[Work] // of the latest started run; see takeSpare
 
 	messages []p2p.Message // of a point-to-point request
 

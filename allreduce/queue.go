@@ -19,8 +19,9 @@ import (
 // The calls that have begun are in flight together, and complete in order. The others wait because they depend on an
 // earlier call's buffers, cannot overlap with other calls, or came while the group was busy.
 //
-// The queue has one lock, which is in the Tracker. Whatever cannot block runs under that lock, on any goroutine (inflight.go).
-// A small call needs nothing else: Start sends its messages, and Wait receives those of the peers.
+// The queue has one lock, which is in the Tracker. Whatever need not wait for another rank runs under that lock, on any goroutine
+// (inflight.go). That includes planning and the calls of an observer, but no user-defined operator. A small call needs nothing
+// else: Start sends its messages, and Wait receives those of the peers.
 //
 // A goroutine that may block becomes the driver instead, and releases the lock (driver.go). Until it stops driving, only it
 // uses the transports and the calls that have begun. The driver is a caller of a blocking collective or of Wait, or else the
@@ -35,6 +36,8 @@ type queue struct {
 
 	// The Tracker's lock guards the following fields.
 	progress.Tracker
+	freshWorks []Work // not yet used
+
 	slots slotRing
 	sent  int // counts only scripts
 	begun int
@@ -110,7 +113,7 @@ func (q *queue) enqueue(ctx context.Context, r *Request, from origin) *Work {
 
 // push makes s, the next slot, a run of r, and returns its handle. The caller holds the lock.
 func (q *queue) push(ctx context.Context, s *slot, r *Request, from origin) *Work {
-	w := q.g.newWork(r)
+	w := q.newWork(r)
 	w.slot = s
 	if !from.isBlocking {
 		w.beginOverlap(max(r.Dst.Len(), r.Src.Len()))
@@ -123,8 +126,27 @@ func (q *queue) push(ctx context.Context, s *slot, r *Request, from origin) *Wor
 	q.slots.len++
 
 	q.Begin(ctx, &s.op, s, r.resources())
-	q.WatchContext(&s.op, from.done)
+	q.WatchContext(&s.op, from.done) // a blocking call watches its context itself
 	q.ensureDriver()
+	return w
+}
+
+// worksPerBatch is the number of handles that a queue allocates at once. Allocating one would take a tenth of a small call.
+const worksPerBatch = 32
+
+// newWork returns the handle for a run of r. The caller holds the lock.
+func (q *queue) newWork(r *Request) *Work {
+	if w := r.persistent.takeSpare(); w != nil {
+		return w
+	}
+
+	if len(q.freshWorks) == 0 {
+		q.freshWorks = make([]Work, worksPerBatch)
+	}
+	w := &q.freshWorks[0]
+	q.freshWorks = q.freshWorks[1:]
+	w.g = q.g
+	w.isPersistent = r.persistent != nil
 	return w
 }
 
@@ -213,40 +235,30 @@ func (q *queue) firstAwaited() uint64 {
 
 // Uses implements buffers.User.
 func (q *queue) Uses(buf mem.Memory) (name string) {
-	q.Lock()
-	defer q.Unlock()
-
-	r := rangeOf(buf)
-	if q.direct.overlaps(r) {
-		return q.direct.collective.String()
-	}
-	for i := range q.slots.len {
-		if usage := &q.slots.at(i).usage; usage.overlaps(r) {
-			return usage.collective.String()
-		}
+	if user, found := q.userOf(rangeOf(buf)); found {
+		return user.String()
 	}
 	return ""
 }
 
-// contains reports whether address is in a buffer of a collective that may be running.
-func (q *queue) contains(address uintptr) bool {
+// userOf returns a queued or running collective whose buffers overlap r, if there is one.
+func (q *queue) userOf(r addressRange) (user Collective, found bool) {
 	q.Lock()
 	defer q.Unlock()
 
-	r := addressRange{address, address + 1}
 	for i := range q.slots.len {
-		if q.slots.at(i).usage.overlaps(r) {
-			return true
+		if usage := &q.slots.at(i).usage; usage.overlaps(r) {
+			return usage.collective, true
 		}
 	}
-	return q.direct.overlaps(r)
+	return q.direct.collective, q.direct.overlaps(r)
 }
 
-// isBusy reports whether any collective has a slot.
+// isBusy reports whether any collective is queued or running.
 func (q *queue) isBusy() bool {
 	q.Lock()
 	defer q.Unlock()
-	return q.slots.len > 0
+	return !q.isIdle()
 }
 
 // close rejects new collectives and waits for the worker, which fails the remaining ones.

@@ -77,7 +77,8 @@ func TestWaitHonorsItsOwnContext(t *testing.T) {
 	}))
 }
 
-func TestStartAllocatesOnlyTheHandle(t *testing.T) {
+// The handles come in batches, so most calls allocate nothing.
+func TestStartRarelyAllocates(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector makes sync.Pool drop values")
 	}
@@ -97,7 +98,7 @@ func TestStartAllocatesOnlyTheHandle(t *testing.T) {
 					t.Error(err)
 				}
 			})
-			assert.Equal(t, 1, int(allocs), name)
+			assert.Zero(t, allocs, name)
 		}
 		return allreduce.Free(g, allocated)
 	}))

@@ -1,7 +1,7 @@
 package allreduce
 
-// recentCalls holds the compiled calls of the latest collectives that ran alone and were not persistent. A loop usually
-// makes the same few calls again and again, and compiling one takes as long as running a small one.
+// recentCalls holds the compiled calls of the latest jobs that ran alone and were not persistent. A loop usually
+// makes the same few calls again and again, and compiling one is a measurable part of a small job.
 //
 // A call gets a place of its own only when it recurs, so a program whose lengths keep changing allocates nothing. Only the
 // latest call may keep its binding, because a binding keeps the caller's memory reachable.

@@ -27,15 +27,18 @@ type slot struct {
 	bound    *boundCall
 	short    planner.ShortCall
 
-	ownRequest *Request      // nil until first used
-	completed  chan struct{} // closed on completion; nil unless a caller sleeps in Wait
-	watch      record.Watch  // of Work.Done
+	ownRequest *Request     // nil until first used
+	watch      record.Watch // of Work.Done
+
+	// completed is closed on completion, and nil unless a caller sleeps in Wait. Operation.Sleep would not do, because the slot may
+	// hold another call by the time that the caller wakes.
+	completed chan struct{}
 }
 
 // An origin describes the call that has queued a collective. A Context is the caller's code, so the queue does not ask it for
 // these things while it holds its lock.
 type origin struct {
-	done       <-chan struct{} // of the context of Start; a blocking call watches its context itself
+	done       <-chan struct{} // of its context; for a blocking call, nil until that call waits
 	wasInTime  bool            // the context was not done at the call
 	isBlocking bool            // the call is not Start
 }
@@ -43,7 +46,7 @@ type origin struct {
 // hasExpired reports whether the context of the call is done.
 func (o *origin) hasExpired() bool {
 	if o.done == nil {
-		return false
+		return !o.wasInTime
 	}
 
 	select {
@@ -74,6 +77,11 @@ func (s *slot) entry() *record.Collective {
 		return &s.short.Entry
 	}
 	return &s.bound.compiled.Entry
+}
+
+// isFailing reports whether s, the first call in flight, can only fail, which takes a driver.
+func (s *slot) isFailing() bool {
+	return s.origin.hasExpired() || (s.isScript && s.short.Script.HasFailed())
 }
 
 // Expire implements [progress.Owner].

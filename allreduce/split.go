@@ -162,7 +162,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 	// No rank may return before all subgroups have formed. The rank that runs the embedded store might otherwise
 	// exit while other subgroups still need the store to connect. A rank whose subgroup has failed enters the
 	// barrier too, since the others are waiting for it.
-	if err := g.doAs(ctx, caller, barrierAllReduce()); err != nil {
+	if err := g.doAs(ctx, caller, g.barrier.request); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative
 		}

@@ -108,33 +108,33 @@ func (g *Group) startMessages(ctx context.Context, r *Request) (*Work, error) {
 		}
 	}
 
-	w := g.newWork(r)
+	w := r.persistent.takeSpare()
+	if w == nil {
+		m := new(startedMessage)
+		w = &m.work
+		w.g = g
+		w.message = m
+		w.isPersistent = r.persistent != nil
+	}
+
 	w.beginOverlap(received)
 	g.p2p.Start(ctx, &w.message.transfer, &w.message.op, messages, r.resources())
 	return w, nil
 }
 
-// newWork returns the handle for a run of r. A persistent request reuses that of its previous run, if
-// Wait has returned the result.
-func (g *Group) newWork(r *Request) *Work {
-	if p := r.persistent; p != nil {
-		if w := p.spare.Swap(nil); w != nil && w.collected.Swap(false) {
-			w.complete.Store(false)
-			w.watched.Store(false)
-			return w
-		}
+// takeSpare returns the handle of the previous run of p for the next one, if Wait has returned its result, and otherwise nil. p
+// may be nil.
+func (p *prepared) takeSpare() *Work {
+	if p == nil {
+		return nil
+	}
+	w := p.spare.Swap(nil)
+	if w == nil || !w.collected.Swap(false) {
+		return nil
 	}
 
-	var w *Work
-	if r.isP2P() {
-		m := new(startedMessage)
-		w = &m.work
-		w.message = m
-	} else {
-		w = new(Work)
-	}
-	w.g = g
-	w.isPersistent = r.persistent != nil
+	w.complete.Store(false)
+	w.watched.Store(false)
 	return w
 }
 

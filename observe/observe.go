@@ -23,9 +23,9 @@ import (
 // An Observer receives events. It must be safe for concurrent use. Data takes the same path with and
 // without one.
 type Observer interface {
-	// Observe is called synchronously, so it delays the operation. It must not call the group. ctx is
-	// the context of the operation, if there is one. A panic does not affect the operation; the first
-	// one in each group is logged as an error.
+	// Observe is called synchronously, so it delays the operation. It must not call the group or free
+	// a buffer. ctx is the context of the operation, if there is one. A panic does not affect the operation;
+	// the first one in each group is logged as an error.
 	Observe(ctx context.Context, e Event)
 	// WantsSpans reports whether to deliver SpanEnded events. Its result must not change. Spans cost
 	// two clock readings each.

@@ -44,7 +44,7 @@
 //   - The progress loop (progress.go, loop.go) runs the five stages for everything else.
 //
 // Jobs with steps and jobs with the five stages can overlap; see [Runner.Start] (overlap.go). The progress loop then
-// advances all of them. Scripts have a queue of their own, and overlap only with other scripts.
+// advances all of them. Scripts overlap only with other scripts.
 //
 // # Terms
 //

@@ -125,11 +125,14 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	}
 }
 
+// maxScalar is the length in bytes up to which a scalar loop is faster than padding the operands to a block.
+const maxScalar = 16
+
 // reducePair does what r.pair does. The scalar loop with which r.pair ends would take longer than all the rest of a short call,
 // so reducePair gives a partial last block to the assembly too.
 func (r *Reducer) reducePair(dst, a, b []byte) {
 	n := len(dst)
-	if r.pairBlocks == nil || n == 0 || n > preempt.MaxBytes || len(a) != n || len(b) != n {
+	if r.pairBlocks == nil || n <= maxScalar || n > preempt.MaxBytes || len(a) != n || len(b) != n {
 		r.pair(dst, a, b) // checks the lengths
 		return
 	}
@@ -149,7 +152,8 @@ func (r *Reducer) reducePair(dst, a, b []byte) {
 		last := n - blockSize
 		r.pairBlocks(&x[0], &a[last], &b[last], blockSize)
 		r.pairBlocks(&dst[0], &a[0], &b[0], whole)
-		*(*[blockSize]byte)(dst[last:]) = *x
+		block := *x // the compiler copies a local array without a call
+		*(*[blockSize]byte)(dst[last:]) = block
 	}
 }
 

@@ -100,10 +100,11 @@ func (o *Operation) Overdue() bool {
 	o.tracker.Lock()
 	ctx := o.ctx
 	o.tracker.Unlock()
-	if ctx == nil {
-		return false
-	}
+	return ctx != nil && IsPastDeadline(ctx)
+}
 
+// IsPastDeadline reports whether the deadline of ctx has passed, even if ctx is not done yet.
+func IsPastDeadline(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && !time.Now().Before(deadline)
 }

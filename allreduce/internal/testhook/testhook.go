@@ -22,7 +22,7 @@ type Group interface {
 	// Calling precedes an operation, even if the group is aborted. It may block. If it returns an error,
 	// the call returns that error and does nothing else.
 	Calling(isP2P bool) error
-	// Queued reports that a collective is entering the queue.
+	// Queued reports that a collective is entering the queue, or has just entered it.
 	Queued()
 	// Waiting reports a call of Wait or Done for a queued collective.
 	Waiting()

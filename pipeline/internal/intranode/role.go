@@ -116,27 +116,27 @@ func (r *Role) addLegs(step *program.Step, layout *schedule.Layout, chunk int) {
 type Blocks struct {
 	Data []byte // nil while the script has no buffers
 
-	length int   // of the buffer in bytes
-	size   int   // of each block in bytes, if ends is nil
-	ends   []int // the byte offsets at which the blocks end
+	length  int   // of the buffer in bytes
+	isWhole bool  // it is a single block
+	size    int   // of each block in bytes, if ends is nil
+	ends    []int // the byte offsets at which the blocks end
 }
 
 // Divide gives b a length in bytes and count blocks. If they are several, they end at the given byte offsets or, if those are nil,
 // have size bytes each.
 func (b *Blocks) Divide(length, count, size int, ends []int) {
-	if count <= 1 {
-		size = length
-		ends = nil
-	}
-
 	b.length = length
+	b.isWhole = count <= 1
 	b.size = size
 	b.ends = ends
 }
 
 // offset returns the byte offset of block i.
 func (b *Blocks) offset(i int) int {
-	if b.ends == nil || i == 0 {
+	switch {
+	case i == 0:
+		return 0
+	case b.ends == nil:
 		return i * b.size
 	}
 	return b.ends[i-1]
@@ -144,10 +144,10 @@ func (b *Blocks) offset(i int) int {
 
 // at returns block i.
 func (b *Blocks) at(i int) []byte {
-	if b.ends == nil {
-		return b.Data[i*b.size:][:b.size]
+	if b.isWhole {
+		return b.Data
 	}
-	return b.Data[b.offset(i):b.ends[i]]
+	return b.Data[b.offset(i):b.offset(i+1)]
 }
 
 // A jobRole is the role of a job.

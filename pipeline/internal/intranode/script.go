@@ -175,7 +175,7 @@ func (s *Script) catch(panicOnFault bool, panicked *bool) {
 	}
 }
 
-// HasFailed reports whether Run would return an error at once. s must be the oldest script, and incomplete.
+// HasFailed reports whether Run would return an error at once. s must be the oldest script.
 func (s *Script) HasFailed() bool { return s.err != nil || s.checkNext() != nil }
 
 // advance reports whether s is complete. It looks for each message up to polls times.
@@ -183,10 +183,10 @@ func (s *Script) advance(polls int) (complete bool) {
 	if !s.hasSent && !s.send() {
 		return false
 	}
-	if s.Role.reducer != nil {
+	if s.Role.reducer != nil && s.Result.length > 0 {
 		return s.reduce(polls)
 	}
-	return s.receive(polls)
+	return len(s.Role.receives) == 0 || s.receive(polls)
 }
 
 // label returns the label of a message of the current run.
@@ -273,7 +273,7 @@ func (s *Script) blockedSend() *leg {
 	return nil
 }
 
-// receive advances the second phase of a call that does not reduce, and reports whether it has ended.
+// receive advances the second phase of a call that has nothing to reduce, and reports whether it has ended.
 func (s *Script) receive(polls int) bool {
 	for receives := s.Role.receives; s.received < len(receives); s.received++ {
 		m := &receives[s.received]
@@ -328,9 +328,9 @@ func (s *Script) reduce(polls int) bool {
 	return true
 }
 
-// checkNext returns an error if something other than the next message of s, which is incomplete, has arrived in its place.
+// checkNext returns an error if something other than the next message of s has arrived in its place.
 func (s *Script) checkNext() error {
-	if !s.hasSent {
+	if !s.hasSent || s.received == len(s.Role.receives) {
 		return nil
 	}
 
