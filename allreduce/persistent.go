@@ -110,6 +110,8 @@ func (p *Persistent) Run(ctx context.Context) error {
 // Start begins the request and returns immediately, like [Group.Start]. To avoid allocating, Start may return
 // the same Work as for the previous run, once Wait has returned that run's result. Do not use the Work of a
 // finished run after running p again.
+//
+// Unlike MPI, Start does not require that the previous run has completed. The runs take effect in order, like separate requests.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
 	return p.g.start(ctx, &p.state.Load().request)
 }
