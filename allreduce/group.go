@@ -80,7 +80,7 @@ type Group struct {
 	closed           chan struct{} // closed when that call returns
 
 	// The transports and these fields belong to the driver of the queue or, while there is none, to the holder of its lock.
-	short   planner.ShortCall // the script that runs alone
+	short   shortCall // the script that runs alone
 	recent  recentCalls
 	barrier barrier
 	wait    collectiveWait

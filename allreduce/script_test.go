@@ -120,3 +120,23 @@ func TestQueuedCallWithDoneContextFails(t *testing.T) {
 		return nil
 	})
 }
+
+// A short call remembers that its buffers were allocated. That must not outlast a Free.
+func TestRepeatedShortCallSeesFree(t *testing.T) {
+	leak.Check(t)
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		var bufs [3][]int32 // the last keeps the slab mapped
+		for i := range bufs {
+			var err error
+			if bufs[i], err = allreduce.Alloc[int32](g, 4); err != nil {
+				return err
+			}
+		}
+
+		assert.NoError(t, allreduce.Free(g, bufs[0]))
+		assert.NoError(t, allreduce.AllReduce(ctx, g, bufs[1], reduce.Sum))
+		assert.NoError(t, allreduce.Free(g, bufs[1]))
+		assert.ErrorContains(t, allreduce.AllReduce(ctx, g, bufs[1], reduce.Sum), "buffer has been freed")
+		return allreduce.Free(g, bufs[2])
+	}))
+}

@@ -1,7 +1,6 @@
 package allreduce
 
 import (
-	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -25,7 +24,7 @@ type slot struct {
 	isScript bool
 	request  *Request // ownRequest, or that of a persistent request
 	bound    *boundCall
-	short    planner.ShortCall
+	short    shortCall
 
 	ownRequest *Request     // nil until first used
 	watch      record.Watch // of Work.Done

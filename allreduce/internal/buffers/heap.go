@@ -185,11 +185,34 @@ func (h *Heap) CheckLive(m mem.Memory) error {
 	return nil
 }
 
-// AreLive reports whether CheckLive accepts both buffers. Unless a buffer has ever been freed, it needs no lookup.
-func (h *Heap) AreLive(dst, src mem.Memory) bool { return h.frees.Load() == 0 || h.areLive(dst, src) }
+// A LivePair remembers two buffers that [Heap.AreLive] has accepted. It does not keep them reachable.
+type LivePair struct {
+	frees    uint64 // the value of Heap.frees then
+	dst, src span
+}
 
-func (h *Heap) areLive(dst, src mem.Memory) bool {
-	return h.CheckLive(dst) == nil && h.CheckLive(src) == nil
+type span struct {
+	address uintptr
+	length  int
+}
+
+// AreLive reports whether CheckLive accepts both buffers. It needs no lookup if no buffer has ever been freed, or none since
+// it accepted the same two with latest, which it updates.
+func (h *Heap) AreLive(latest *LivePair, dst, src mem.Memory) bool {
+	return h.frees.Load() == 0 || h.areLive(latest, dst, src)
+}
+
+func (h *Heap) areLive(latest *LivePair, dst, src mem.Memory) bool {
+	pair := LivePair{frees: h.frees.Load(), dst: span{dst.Address(), dst.Len()}, src: span{src.Address(), src.Len()}}
+	if pair == *latest {
+		return true
+	}
+	if h.CheckLive(dst) != nil || h.CheckLive(src) != nil {
+		return false
+	}
+
+	*latest = pair
+	return true
 }
 
 // checkAllocated returns an error unless n bytes at off in s are allocated. If newView is set, it also counts a new view of s,
