@@ -140,3 +140,36 @@ func TestRepeatedShortCallSeesFree(t *testing.T) {
 		return allreduce.Free(g, bufs[2])
 	}))
 }
+
+// The root starts more Broadcasts than it has blocks to stage them in, before the other rank begins.
+func TestStartedScriptsWaitForBlocksInOrder(t *testing.T) {
+	const calls, count = 100, 4 << 10
+	leak.Check(t)
+	started := make(chan struct{})
+
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() != 0 {
+			<-started
+		}
+
+		var bufs [calls][]int32
+		var works [calls]*allreduce.Work
+		for i := range calls {
+			bufs[i] = slices.Repeat([]int32{int32(i + calls*g.Rank())}, count)
+			var err error
+			works[i], err = g.Start(ctx, allreduce.BroadcastRequest(bufs[i], bufs[i], 0))
+			assert.NoError(t, err)
+		}
+		if g.Rank() == 0 {
+			close(started)
+		}
+
+		for i, w := range works {
+			if err := w.Wait(ctx); err != nil {
+				return err
+			}
+			assert.Equal(t, slices.Repeat([]int32{int32(i)}, count), bufs[i], "call %d", i)
+		}
+		return nil
+	}))
+}

@@ -96,29 +96,26 @@ func localJobs(t *testing.T, collective schedule.Collective) (*pipeline.Runner, 
 	}
 }
 
-func TestStartLimitsWithinHost(t *testing.T) {
-	const piece, blocks = 16 << 10, 16
-	tests := []struct {
-		name         string
-		collective   schedule.Collective
-		chunks, want int
-	}{
-		{"steps of two pieces take at most half of the blocks", schedule.AllReduce, 2, (blocks/2 - 1) / 2},
-		{"scripts wait for their blocks in order", schedule.Broadcast, 1, job.MaxInFlight},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			r, newJob := localJobs(t, test.collective)
-			assert.True(t, r.CanOverlap(newJob(test.chunks*piece)))
-			assert.False(t, r.CanOverlap(newJob(test.chunks*(4<<20)+reduce.Float32.Size())))
+func TestStepsWithinHostTakeAtMostHalfOfTheBlocks(t *testing.T) {
+	const piece, blocks, chunks = 16 << 10, 16, 2
+	const want = (blocks/2 - 1) / chunks
 
-			for i := range test.want + 1 {
-				started, err := r.Start(newJob(test.chunks * piece))
-				require.NoError(t, err)
-				assert.Equal(t, i < test.want, started, "job %d", i)
-			}
-		})
+	r, newJob := localJobs(t, schedule.AllReduce)
+	assert.True(t, r.CanOverlap(newJob(chunks*piece)))
+	assert.False(t, r.CanOverlap(newJob(chunks*(4<<20)+reduce.Float32.Size())))
+
+	for i := range want + 1 {
+		started, err := r.Start(newJob(chunks * piece))
+		require.NoError(t, err)
+		assert.Equal(t, i < want, started, "job %d", i)
 	}
+}
+
+// A short collective overlaps with others only as a script.
+func TestShortJobRunsAlone(t *testing.T) {
+	r, broadcast := localJobs(t, schedule.Broadcast)
+	assert.False(t, r.CanOverlap(broadcast(pipeline.MaxShort)))
+	assert.True(t, r.CanOverlap(broadcast(pipeline.MaxShort+reduce.Float32.Size())))
 }
 
 // TestLongJobStartsAlone tries both orders of a job with several pieces and one with an inline message.
