@@ -403,7 +403,13 @@ func recordEvent(event Event, stream handle) error {
 }
 
 // queryEvent reports whether event has completed.
-func queryEvent(event Event) (bool, error) { return queryResult(C.cuEventQuery(C.handle(event))) }
+func queryEvent(event Event) (bool, error) {
+	result := C.cuEventQuery(C.handle(event))
+	if result == C.CUDA_ERROR_INVALID_VALUE { // the event was recorded in a capture that has ended
+		return false, accel.ErrCaptured
+	}
+	return queryResult(result)
+}
 
 // queryResult converts the CUresult of a query.
 func queryResult(result C.int) (completed bool, err error) {

@@ -117,3 +117,27 @@ func TestCallDuringOwnCapture(t *testing.T) {
 		})
 	}
 }
+
+// An event that was recorded in a capture never completes, even after that capture has ended.
+func TestWaitEventFromEndedCapture(t *testing.T) {
+	runRanks(t, 2, paths["peer access"], func(r *rank) {
+		dst, src := r.filled(1000, 0), r.filled(1000, 1)
+		sum := gpu.AllReduceRequest(dst, src, reduce.Sum)
+
+		if r.Rank() == 0 {
+			stream := r.program.NewStream(cudatest.NonBlocking)
+			r.program.BeginCapture(stream, cudatest.Relaxed)
+			r.program.Fill(stream, src.Memory(), 5)
+			afterCapture := sum
+			afterCapture.WaitEvent = cuda.Event(r.program.Record(stream))
+			require.True(t, r.program.EndCapture(stream))
+
+			err := r.Do(r.ctx, afterCapture)
+			require.ErrorIs(t, err, allreduce.ErrInvalid)
+			require.ErrorContains(t, err, "cannot be captured in a CUDA graph")
+		}
+
+		require.NoError(t, r.Do(r.ctx, sum))
+		r.requireAll(dst, 2, "after the invalid call")
+	})
+}

@@ -1192,9 +1192,8 @@ CUresult cuEventQuery(CUevent event) {
 	REQUIRE_CONTEXT();
 	MAY_FAIL(cuEventQuery);
 	const auto record = event->latest();
-	if (record.captured_on) {
-		capture::invalidate(record.captured_on);
-		return CUDA_ERROR_CAPTURED_EVENT;
+	if (record.captured_on) { // the second result is that of driver 580 once the capture has ended
+		return capture::invalidate(record.captured_on) ? CUDA_ERROR_CAPTURED_EVENT : CUDA_ERROR_INVALID_VALUE;
 	}
 	UNSAFE_DURING_CAPTURE();
 	if (has_fault("event-ignored")) return CUDA_SUCCESS;
@@ -1375,6 +1374,7 @@ CUresult cuModuleLoadData(CUmodule *module, const void *image) {
 
 CUresult cuModuleUnload(CUmodule module) {
 	REQUIRE_CONTEXT();
+	UNSAFE_DURING_CAPTURE();
 	require_unused(module, "cuModuleUnload of kernels in use");
 	delete module;
 	unreleased(MODULES)--;
