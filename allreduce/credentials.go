@@ -1,7 +1,6 @@
 package allreduce
 
 import (
-	"cmp"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -17,12 +16,8 @@ var processToken = sync.OnceValue(auth.NewToken)
 // result in c.launch too, because the connection to the store reads its credentials from there, and must use
 // the same ones as the transports.
 func (c *Config) readCredentials() error {
-	if len(c.Token) > 0 {
-		c.launch.Token = c.Token
-	}
+	c.launch.SetCredentials(c.Token, c.TLS, c.Insecure)
 	c.Token = c.launch.Token
-	c.launch.TLS = cmp.Or(c.TLS, c.launch.TLS)
-	c.launch.Insecure = c.Insecure || c.launch.Insecure
 	return auth.Check(c.Token, c.launch.TLS)
 }
 

@@ -4,7 +4,8 @@
 // Most programs do not use this package directly: allreduce.Join opens the store that the launcher or
 // RINGO_STORE names. A program that starts its own ranks can set allreduce.Config.Store instead, to the
 // result of [NewMemory] for ranks within one process, or of [Dial] for a TCP store that it runs with
-// [Serve].
+// [Serve]. Dial also takes the addresses of RINGO_STORE, so that the processes of several jobs can form a group in a
+// standalone store; see docs/guides/weights.md.
 //
 // # Writing a store
 //

@@ -19,7 +19,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // setUp prepares the agent for starting processes, and checks whatever could keep them from joining.
@@ -121,7 +120,7 @@ func (a *agent) fetchProgram(path string) error {
 }
 
 // minConnectTimeout is the shortest wait for a connection to the store. The login gets twice as long, which
-// exceeds the 5 s after which rendezvous.Dial reports wrong credentials.
+// exceeds the 5 s after which rdzv.Dial reports wrong credentials.
 const minConnectTimeout = 5 * time.Second
 
 // findStore returns the first of s.StoreAddrs at which the store admits this host, and the IP address from
@@ -131,7 +130,7 @@ func findStore(s *setup, connectTimeout time.Duration) (storeAddr, ownAddress st
 	if err != nil {
 		return "", "", err
 	}
-	config := rendezvous.ClientConfig{Token: launch.Token, TLS: launch.TLS, Insecure: launch.Insecure, Job: launch.Job}
+	config := rdzv.ClientConfig{Token: launch.Token, TLS: launch.TLS, Insecure: launch.Insecure, Job: launch.Job}
 
 	sshClient, _, _ := strings.Cut(os.Getenv("SSH_CONNECTION"), " ")
 	cost := func(addr string) int {
@@ -217,7 +216,7 @@ func hostOf(addr string) string {
 // tryStoreBehindNAT is like tryStore. If this host advertises the store's address, it first looks for the store on loopback,
 // as its ranks will, because the router may not forward connections from the inside.
 func tryStoreBehindNAT(
-	ctx context.Context, addr, advertised string, config rendezvous.ClientConfig, connectTimeout time.Duration,
+	ctx context.Context, addr, advertised string, config rdzv.ClientConfig, connectTimeout time.Duration,
 ) (ownAddress string, err error) {
 	host, port, _ := net.SplitHostPort(addr) // tryStore reports the error
 	if rdzv.Advertises(ctx, advertised, host) {
@@ -231,9 +230,9 @@ func tryStoreBehindNAT(
 // tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if
 // the login then fails.
 func tryStore(
-	ctx context.Context, addr string, config rendezvous.ClientConfig, connectTimeout time.Duration,
+	ctx context.Context, addr string, config rdzv.ClientConfig, connectTimeout time.Duration,
 ) (ownAddress string, err error) {
-	// rendezvous.Dial would keep retrying where nothing listens.
+	// rdzv.Dial would keep retrying where nothing listens.
 	dialer := net.Dialer{Timeout: connectTimeout}
 	conn, err := dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
@@ -244,7 +243,7 @@ func tryStore(
 
 	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
 	defer cancel()
-	store, err := rendezvous.Dial(ctx, addr, config)
+	store, err := rdzv.Dial(ctx, addr, config)
 	if err != nil {
 		return ownAddress, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -40,7 +41,7 @@ func TestStoreBehindOwnRouter(t *testing.T) {
 	require.NoError(t, err)
 	addr := net.JoinHostPort(public, port)
 
-	own, err := tryStoreBehindNAT(t.Context(), addr, public, rendezvous.ClientConfig{Token: token}, minConnectTimeout)
+	own, err := tryStoreBehindNAT(t.Context(), addr, public, rdzv.ClientConfig{Token: token}, minConnectTimeout)
 	require.NoError(t, err)
 	assert.Equal(t, public, own)
 }

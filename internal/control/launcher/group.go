@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"errors"
 	"strings"
 
@@ -68,6 +69,12 @@ func (g Group) Launch(getenv func(string) string) (Launch, error) {
 	// A named group shares the store with the launcher's group, and either may open it first. Use the launcher's
 	// settings, so that the same process serves the store in both cases, with the same job ID and on the same
 	// addresses.
+	return g.sharedLaunch(getenv)
+}
+
+// sharedLaunch returns the settings with which the launcher's group opens its store, or those of g if there is no
+// launcher.
+func (g Group) sharedLaunch(getenv func(string) string) (Launch, error) {
 	l, found, err := FromEnv(getenv)
 	if found || err != nil {
 		return l, err
@@ -107,6 +114,29 @@ func (g Group) independentLaunch(getenv func(string) string) (Launch, error) {
 	l.Token, err = ConfiguredToken(getenv)
 	l.TLS = TLSFiles(getenv)
 	return l, err
+}
+
+// CompleteStore adds the environment's settings to those with which a program serves or dials a store itself. own has
+// at most Store, Job and the credentials. Only these fields and Advertised of the result are meaningful.
+//
+// The store that RINGO_STORE names gets the job ID and the credentials of the launcher's group. Any other store may
+// have users outside the job, so it gets the credentials of an independent group.
+func CompleteStore(getenv func(string) string, own Launch) (Launch, error) {
+	g := Group{WorldSize: 1, HasCredentials: own.HasCredentials() || own.Insecure}
+	launch := g.independentLaunch
+	if own.Store != "" && own.Store == getenv("RINGO_STORE") {
+		launch = g.sharedLaunch
+	}
+	l, err := launch(getenv)
+	if err != nil {
+		return Launch{}, err
+	}
+
+	l.Store = own.Store
+	l.Job = cmp.Or(own.Job, l.Job)
+	l.Advertised = AdvertisedHost(getenv)
+	l.SetCredentials(own.Token, own.TLS, own.Insecure)
+	return l, nil
 }
 
 // generatedPrefix marks a token that a launcher has generated for one job. An independent group must not use

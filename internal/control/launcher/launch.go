@@ -5,6 +5,7 @@ package launcher
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -60,6 +61,15 @@ type Launch struct {
 // HasCredentials reports whether l has a token or certificates.
 func (l Launch) HasCredentials() bool {
 	return len(l.Token) > 0 || l.TLS != transport.TLSFiles{}
+}
+
+// SetCredentials gives the credentials that a program has set precedence over those in l.
+func (l *Launch) SetCredentials(token []byte, files transport.TLSFiles, insecure bool) {
+	if len(token) > 0 {
+		l.Token = token
+	}
+	l.TLS = cmp.Or(files, l.TLS)
+	l.Insecure = insecure || l.Insecure
 }
 
 // NeedsUserKey reports whether rdzv.Open authenticates with the user key, a secret in ~/.ringo.key that it

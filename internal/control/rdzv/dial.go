@@ -35,7 +35,7 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	}
 	host, port, err := splitAddress(addr)
 	if err != nil {
-		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w", addr, err)
+		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w; want HOST:PORT or a URL such as ringo://HOST:PORT", addr, err)
 	}
 
 	// Only other hosts have to resolve the advertised name, so no attempt waits for its lookup.

@@ -54,6 +54,32 @@ func Open(ctx context.Context, l launcher.Launch, log *slog.Logger) (*Handle, er
 	return newOpener(l, log).open(ctx)
 }
 
+// Connect is like [Open] for a process that is only a client: it neither starts the store nor takes it over. l.Store
+// may also be "host:port". The result's Token is never the user key, which is the default of its groups anyway.
+func Connect(ctx context.Context, l launcher.Launch) (*Handle, error) {
+	l.Rank = launcher.AutoRank // rank 0 would serve a directory
+	l.Serve = false
+	o := newOpener(l, nil)
+	o.client.Name = ""
+
+	var h *Handle
+	var err error
+	if strings.Contains(l.Store, "://") {
+		h, err = o.connect(ctx)
+	} else {
+		h, err = o.dialAt(ctx, l.Store)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	token := l.Token
+	if h.directory != nil {
+		token = h.Token
+	}
+	return &Handle{Store: h.Store, Token: token}, nil
+}
+
 // Close is [Handle.CloseContext] with a context that is never done.
 func (h *Handle) Close() error { return h.CloseContext(context.Background()) }
 
@@ -138,15 +164,8 @@ func newOpener(l launcher.Launch, log *slog.Logger) *opener {
 	return &opener{Launch: l, log: log, client: client}
 }
 
-// open settles the token and connects.
+// open connects, and prepares the client to take over an embedded store.
 func (o *opener) open(ctx context.Context) (*Handle, error) {
-	token, err := auth.TokenOrUserKey(o.Token, o.TLS, !o.NeedsUserKey())
-	if err != nil {
-		return nil, fmt.Errorf("rendezvous: %w", err)
-	}
-	o.Token = token
-	o.client.Token = token
-
 	h, err := o.connect(ctx)
 	if err != nil {
 		return nil, err
@@ -161,7 +180,15 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 	return h, nil
 }
 
+// connect settles the token, and serves or dials the store.
 func (o *opener) connect(ctx context.Context) (*Handle, error) {
+	token, err := auth.TokenOrUserKey(o.Token, o.TLS, !o.NeedsUserKey())
+	if err != nil {
+		return nil, fmt.Errorf("rendezvous: %w", err)
+	}
+	o.Token = token
+	o.client.Token = token
+
 	if o.Store == "" {
 		if o.WorldSize > 1 {
 			return nil, fmt.Errorf("rendezvous: %d ranks require a store address; set RINGO_STORE", o.WorldSize)
