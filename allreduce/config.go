@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -76,6 +78,18 @@ type Config struct {
 	// A WorldSize of 1 without a Store yields a group that contains only this process and contacts no other, even
 	// if the process has inherited the environment of a larger job.
 	Rank, WorldSize int
+	// Label says what this member is, such as "trainer". All ranks read it as [Member.Label], in every group that
+	// derives from this call of Join. Any number of members may have the same label, and Ringo gives it no meaning.
+	// The default is RINGO_LABEL or "". Join returns [ErrInvalid] unless it is printable UTF-8 of at most 256 bytes.
+	Label string
+	// ProgramVersion is the version of your program, and must be the same on all ranks. Change it whenever the
+	// program can no longer work with the previous one, for example because it sends other types. The empty
+	// version differs from all others. The default is RINGO_PROGRAM_VERSION or "", and the limits are those of Label.
+	//
+	// If a process has another version than the running group, only its own Join fails, with [ErrConfigMismatch].
+	// If ranks that start a group together differ, Join fails on all of them. See
+	// docs/guides/serving.md#update-the-program.
+	ProgramVersion string
 	// MinSize is the smallest group that Recover, Shrink and Grow may return. If fewer ranks remain, these calls
 	// wait for replacements; see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to
 	// subgroups. The default is RINGO_MIN_SIZE or 1. With [AutoRank], a MinSize that is set also lets the job start
@@ -95,11 +109,11 @@ type Config struct {
 	// Token is a random secret of at least 16 bytes. Ranks derive a key from it, with which they
 	// authenticate each other and encrypt the store connection and TCP traffic between hosts (TLS 1.3).
 	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE. A group with its own Store and WorldSize does
-	// not use a token that the launcher has generated.
+	// not read a token that the launcher has generated.
 	//
-	// Without a token or certificates, the user key takes the place of the token. Join creates it in
-	// ~/.ringo.key on first use. Ranks that meet through a store from [rendezvous.NewMemory] need no
-	// file. See SECURITY.md.
+	// Without a token or certificates, the group uses the token with which [rendezvous.Dial] has opened Store, or else
+	// the user key. Join creates that key in ~/.ringo.key on first use. Ranks that meet through a store from
+	// [rendezvous.NewMemory] need no file. See SECURITY.md.
 	Token []byte
 	// TLS names PEM files to use instead of the derived key: Cert and Key for this process, valid for
 	// clients and servers, and the CA that must have issued the peers' certificates. Host names are not
@@ -300,6 +314,7 @@ const (
 	maxStartDelay      = 5 * time.Second // see AutoRank
 	defaultWarnAfter   = 30 * time.Second
 	maxConns           = bootstrap.MaxConns
+	maxTextLen         = 256 // bytes in a label or a version; the labels of all ranks share one value in the store
 )
 
 // complete returns a validated copy of c in which unset fields have their values from the
@@ -428,6 +443,8 @@ func (c *Config) readVariables() error {
 	if err := c.readConns(); err != nil {
 		return err
 	}
+	c.Label = cmp.Or(c.Label, c.getenv("RINGO_LABEL"))
+	c.ProgramVersion = cmp.Or(c.ProgramVersion, c.getenv("RINGO_PROGRAM_VERSION"))
 	c.readAlgorithm()
 	c.readHint()
 	if c.launch.Warning != "" {
@@ -608,6 +625,12 @@ func (c *Config) validate() error {
 	if err := c.validateAutoRank(); err != nil {
 		return err
 	}
+	if err := checkText("Label (RINGO_LABEL)", c.Label); err != nil {
+		return err
+	}
+	if err := checkText("ProgramVersion (RINGO_PROGRAM_VERSION)", c.ProgramVersion); err != nil {
+		return err
+	}
 
 	switch {
 	case c.Tuning.Conns < 0 || c.Tuning.Conns > maxConns:
@@ -655,6 +678,20 @@ func (c *Config) validateAutoRank() error {
 	return nil
 }
 
+// checkText validates a setting that other ranks receive as text. They may print it, so it must not be able to
+// break a line or control a terminal.
+func checkText(setting, text string) error {
+	isUnprintable := func(r rune) bool { return !unicode.IsGraphic(r) }
+
+	switch {
+	case len(text) > maxTextLen:
+		return fmt.Errorf("%s has %d bytes, want at most %d; use a shorter name", setting, len(text), maxTextLen)
+	case !utf8.ValidString(text) || strings.ContainsFunc(text, isUnprintable):
+		return fmt.Errorf("%s is %q, want printable UTF-8; remove the characters that are shown as escapes", setting, text)
+	}
+	return nil
+}
+
 // membership returns the part of c that is needed to find the other ranks.
 func (c *Config) membership() membership.Config {
 	return membership.Config{
@@ -688,6 +725,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 		TLS:           c.launch.TLS,
 		Plaintext:     c.Plaintext,
 		Location:      c.location,
+		Label:         c.Label,
 		Settings:      c.sharedSettings(),
 		Pipeline:      c.pipeline(),
 		Profile:       c.profile,
@@ -710,7 +748,15 @@ func (c *Config) sharedSettings() string {
 		algorithm += " from RINGO_ALGORITHM"
 	}
 
+	// The quotes tell a program without a version from one whose version is "none".
+	programVersion := "none"
+	if c.ProgramVersion != "" {
+		programVersion = strconv.Quote(c.ProgramVersion)
+	}
+
+	// An error names only the first difference. A new version of the program may explain the others, so it is first.
 	return strings.Join([]string{
+		"program version=" + programVersion,
 		"library version=" + linkedVersion(),
 		"algorithm=" + algorithm,
 		"reduction order=" + c.ReductionOrder.String(),

@@ -29,8 +29,8 @@ import (
 // have joined, ctx is done or Config.JoinTimeout expires, and periodically logs the missing ranks.
 //
 // If the ranks' versions or settings differ, all ranks get an error that names the setting and both
-// values. If a rank fails after the rendezvous, the others get a [*RankError] that identifies it,
-// from Join or from their first operation.
+// values. A process that differs from a running group fails alone; see Config.ProgramVersion. If a rank fails
+// after the rendezvous, the others get a [*RankError] that identifies it, from Join or from their first operation.
 //
 // Problems with the store have their own errors in package rendezvous:
 //

@@ -28,6 +28,8 @@ type Member struct {
 	Rank, LaunchRank int
 	// Host is the host name.
 	Host string
+	// Label is the member's Config.Label.
+	Label string
 	// Late reports whether the member joined a job that was already running, as a spare, a replacement or an
 	// additional rank. Such a member starts without the application's state, so another rank has to send it.
 	Late bool
@@ -73,6 +75,7 @@ func (g *Group) member(rank int) Member {
 		Rank:       rank,
 		LaunchRank: m.LaunchRank,
 		Host:       m.Host,
+		Label:      g.conns.Label(rank),
 		Late:       m.Late,
 	}
 }

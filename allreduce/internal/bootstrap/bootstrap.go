@@ -44,6 +44,10 @@ func newConnections(gen *membership.Generation, cfg Config) *Connections {
 // Pinner returns the Pinner that cs shares with its subgroups and later generations.
 func (cs *Connections) Pinner() *staging.Pinner { return cs.cfg.Pipeline.Pinner }
 
+// Label returns the Config.Label of a rank. Join, Change and Split return cs only after the ranks have exchanged
+// their records, so the labels are known even if the group has failed.
+func (cs *Connections) Label(rank int) string { return cs.members[rank].UserLabel }
+
 // establish connects the members, as drawn in the package comment. parent is the group that cs is split
 // from, or nil. An error aborts the generation on all ranks.
 func (cs *Connections) establish(ctx context.Context, parent *Connections) error {
@@ -137,6 +141,7 @@ func allGather[T any](ctx context.Context, cs *Connections, what string, own T) 
 func (cs *Connections) exchangeMembers(ctx context.Context, parent *Connections) error {
 	self := member{WireVersion: wire.Version, Settings: cs.settings(), Location: cs.cfg.Location, CPUs: readCPUReport(cs.cfg.OnlineCPUs)}
 	self.Machine = hostinfo.HostID()
+	self.UserLabel = cs.cfg.Label
 	self.Reported = strings.Join(cs.cfg.reported, "\n")
 	self.HasGPU = cs.cfg.Device != nil
 	self.Avoided = cs.cfg.history.avoidedNetworks()

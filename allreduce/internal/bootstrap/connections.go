@@ -66,6 +66,7 @@ type Config struct {
 	TLS           transport.TLSFiles
 	Plaintext     bool
 	Location      string // of this process in the cluster, or ""
+	Label         string
 	// Settings holds "name=value" lines that must be the same on all ranks.
 	Settings string
 	// Pipeline is completed with the rank, the size, the host and the default depth.

@@ -24,6 +24,7 @@ type member struct {
 	Settings    string               // see Connections.settings
 	Machine     string               // see hostinfo.HostID
 	Location    string               // such as "block=b1/rack=r7/node=n3"; "" if unknown
+	UserLabel   string               // Config.Label
 	CPUs        cpuReport            // see host.go
 	HasGPU      bool                 // Config.Device is set
 	Transports  []endpoint           // available transports in order of preference
@@ -166,7 +167,7 @@ func (m *member) encodeCommon() []byte {
 }
 
 func (m *member) encodeOwn() []byte {
-	var b []byte
+	b := appendStrings(nil, m.UserLabel) // a program may give each rank its own
 	for _, e := range m.Transports {
 		b = appendStrings(b, e.Addr, e.Locality) // an in-process locality differs between the ranks of a host
 	}
@@ -240,6 +241,7 @@ func (m *member) decodeOwn(part string) error {
 	}
 
 	r := recordReader{rest: part}
+	m.UserLabel = r.string()
 	m.Transports = slices.Clone(m.Transports)
 	for i := range m.Transports {
 		m.Transports[i].Addr = r.string()

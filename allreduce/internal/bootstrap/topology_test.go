@@ -208,6 +208,7 @@ func sampleMember() member {
 		Avoided:     0b110,
 		Machine:     "m",
 		Location:    "r/n",
+		UserLabel:   "trainer",
 		CPUs: cpuReport{
 			Kernel:    "k",
 			Online:    8,
@@ -233,6 +234,7 @@ func TestMemberRecord(t *testing.T) {
 	// The first two records have the same common part. Only the version of the last one is decoded.
 	similar := sampleMember()
 	similar.Transports[1].Addr = "10.0.0.1:6"
+	similar.UserLabel = ""
 	similar.CPUs.Allowance = hostinfo.Allowance{}
 	want := []member{full, similar, {WireVersion: wire.Version, Machine: "m"}, {WireVersion: wire.Version + 1}}
 

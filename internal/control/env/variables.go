@@ -49,6 +49,8 @@ var Variables = []Variable{
 	{"RINGO_WORLD_SIZE", Ranks, "4", "number of ranks"},
 	{"RINGO_LOCAL_RANK", Ranks, "0", "rank of this process within its host"},
 	{"RINGO_LOCAL_WORLD_SIZE", Ranks, "4", "number of ranks on this host"},
+	{"RINGO_LABEL", Process, "trainer", "label of this process, which all ranks read from `Group.Members`; at most 256 bytes"},
+	{"RINGO_PROGRAM_VERSION", Ranks, "v2", "version of your program; a running job refuses a process with another one"},
 	{"RINGO_JOB", Store, "run-17", "job ID; identical on all ranks and unique to each run"},
 	{"RINGO_STORE", Store, "tcp://host1:29000", "rendezvous address: tcp:// on the serving rank's host, file:///DIR, ringo:// or etcd://"},
 	{"RINGO_SERVE", Store, "true", "whether this process serves the store (default: true on one rank, normally rank 0)"},

@@ -184,9 +184,10 @@ func (v *view) isTooLate(f *family) bool {
 func (v *view) lineup(f *family) []Member {
 	workers, waiting := v.contenders(f)
 	for _, m := range waiting {
-		// A worker with another size was started to enlarge a running group. It waits for Grow again, because in a
-		// first generation it would make Join fail on all workers.
-		if len(workers) == 0 || m.WorldSize == workers[0].WorldSize {
+		// In a first generation, a worker that differs would make Join fail on all workers. One with another size was
+		// started to enlarge a running group, and waits for Grow again. One with other settings is left over from the
+		// previous version of the program, and is refused once the run has started.
+		if len(workers) == 0 || v.canStartTogether(&workers[0], &m) {
 			workers = append(workers, m)
 		}
 	}
@@ -194,6 +195,12 @@ func (v *view) lineup(f *family) []Member {
 		return nil
 	}
 	return workers[:min(len(workers), workers[0].WorldSize)]
+}
+
+// canStartTogether reports whether two candidates have asked for the same size and the same settings.
+func (v *view) canStartTogether(a, b *Member) bool {
+	sameSettings := v.present[a.ID].value.terms.Settings == v.present[b.ID].value.terms.Settings
+	return sameSettings && a.WorldSize == b.WorldSize
 }
 
 // suffices reports whether a run can start with the given workers.

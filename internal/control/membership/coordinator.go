@@ -271,8 +271,11 @@ func (v *view) admit(members []Member, all bool) []Member {
 	// A restarted process gets its own slot before a spare does.
 	var spares, workers []Member
 	for _, p := range v.candidates() {
+		// A candidate may have become ready for an earlier run with other settings, and not have seen this run yet.
+		// Admitting it would fail all members.
 		c := p.self
-		eligible := p.ready && (all || c.Standby)
+		fits := p.terms.Settings == v.record.value.Settings
+		eligible := p.ready && fits && (all || c.Standby)
 		if !eligible {
 			continue
 		}

@@ -190,6 +190,8 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 // join sets r.world, and r.g unless this is the extra rank.
 func (r *rank) join(ctx context.Context) error {
 	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.plan.Timeout, WarnAfter: r.plan.Timeout}
+	config.Label = labelPrefix + os.Getenv("RINGO_RANK")
+	config.ProgramVersion = "1"
 	config.Tuning.Algorithm = r.algorithm
 	config.Tuning.Conns = r.conns
 	config.Observer = r.observer
@@ -221,7 +223,22 @@ func (r *rank) join(ctx context.Context) error {
 	if r.derive != nil {
 		r.g, err = r.derive(r, ctx)
 	}
-	return err
+	if err != nil || r.g == nil {
+		return err
+	}
+	return checkLabels(r.g)
+}
+
+// labelPrefix and the launch rank are the label of each process.
+const labelPrefix = "process "
+
+func checkLabels(g *allreduce.Group) error {
+	for _, m := range g.Members() {
+		if want := labelPrefix + strconv.Itoa(m.LaunchRank); m.Label != want {
+			return fmt.Errorf("rank %d has the label %q, want %q", m.Rank, m.Label, want)
+		}
+	}
+	return nil
 }
 
 // joinAsSpare sets r.g to the group in which this process has replaced the extra rank.
@@ -238,7 +255,7 @@ func (r *rank) joinAsSpare(ctx context.Context, config allreduce.Config) error {
 	}
 
 	r.auditor.allowPeers(r.g)
-	return nil
+	return checkLabels(r.g)
 }
 
 // split returns a subgroup in the reverse order of the world.
