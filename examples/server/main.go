@@ -27,6 +27,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
+// programVersion keeps a worker that cannot work with this program out of a running job. Increment it whenever the
+// calls or the types of a step change.
+const programVersion = "1"
+
 func main() {
 	address := flag.String("listen", "localhost:8080", "the `address` on which rank 0 serves HTTP")
 	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` for one step, and for finishing the requests after SIGTERM")
@@ -56,6 +60,7 @@ type server struct {
 // this rank cannot continue.
 func (s *server) run(ctx context.Context, cfg allreduce.Config) error {
 	cfg.OpTimeout = s.timeout // lets Recover exclude a rank that is stuck
+	cfg.ProgramVersion = programVersion
 	g, err := allreduce.Join(ctx, cfg)
 	if err != nil {
 		return err
