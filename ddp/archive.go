@@ -1,12 +1,15 @@
 package ddp
 
-// A checkpoint is a ZIP archive without compression, so that other programs can read it:
+// An archive is a ZIP file without compression, so that other programs can read it:
 //
 //	tensors/0, tensors/1, ...   the memory of each tensor; for a sharded one, that of all its parts in order
 //	index.json                  the step, and the description and CRC-32 of each tensor
 //
-// ZIP itself stores a CRC-32 of the index, so every byte that a job uses is covered by a checksum. The index
-// comes last, because the tensors' checksums are known only after they have been written.
+// A checkpoint of version 1 is one archive. One of version 2 is a directory with an archive, and with a file of parts for each
+// rank that has any. The entry of a sharded tensor is then empty, and the index says where its parts are.
+// docs/reference/checkpoints.md has the details.
+//
+// ZIP itself stores a CRC-32 of the index, so every byte that a job uses is covered by a checksum.
 
 import (
 	"archive/zip"
@@ -16,13 +19,15 @@ import (
 	"io"
 	"slices"
 	"strconv"
-
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 )
 
 const (
-	archiveVersion = 1
-	indexName      = "index.json"
+	// An archive gets the lowest version that can describe it, so that earlier releases open it if they can.
+	selfContainedVersion = 1
+	partFilesVersion     = 2
+
+	indexName   = "index.json"
+	archiveName = "main.zip" // in a checkpoint that is a directory
 )
 
 // An archiveIndex is the contents of index.json.
@@ -32,150 +37,111 @@ type archiveIndex struct {
 	Tensors []tensorInfo // the names have Go's escape sequences, because JSON would replace invalid UTF-8
 }
 
+// A storedPart says where the next bytes of a tensor are.
+type storedPart struct {
+	File          string // in the checkpoint's directory
+	Offset, Bytes int
+}
+
 func entryName(i int) string { return "tensors/" + strconv.Itoa(i) }
 
-// writeArchive writes a checkpoint, and returns the descriptions of its tensors with their checksums. parts supplies
-// the sharded tensors, and may be nil if there are none.
-func writeArchive(w io.Writer, step int, tensors []Tensor, parts *partStream) ([]tensorInfo, error) {
-	var copier copier
-	defer copier.close()
+func partFileName(rank int) string { return fmt.Sprintf("parts-%d.bin", rank) }
+
+// entryBytes returns the size of the tensor's entry in the archive.
+func (t tensorInfo) entryBytes() int {
+	if len(t.Parts) > 0 {
+		return 0
+	}
+	return t.Bytes
+}
+
+// writeArchive writes an archive with the described tensors. It calls contents for each one whose entry is not empty.
+func writeArchive(w io.Writer, step int, infos []tensorInfo, contents func(i int, entry io.Writer) error) error {
 	archive := zip.NewWriter(w)
+	index := archiveIndex{Version: selfContainedVersion, Step: step, Tensors: slices.Clone(infos)}
 
-	infos := make([]tensorInfo, len(tensors))
-	for i, t := range tensors {
-		entry, err := archive.CreateHeader(&zip.FileHeader{Name: entryName(i), Method: zip.Store})
-		if err != nil {
-			return nil, err
+	for i, info := range infos {
+		entry, err := archive.CreateRaw(entryHeader(i, info))
+		if err == nil && info.entryBytes() > 0 {
+			err = contents(i, entry)
 		}
-
-		var sum uint32
-		write := func(piece []byte) error {
-			sum = preempt.UpdateCRC32(sum, piece)
-			_, err := entry.Write(piece)
+		if err != nil {
 			return err
 		}
 
-		if t.isPart() {
-			infos[i] = tensorInfo{Name: t.Name, Type: t.Type, Shape: parts.shapes[i], Bytes: parts.sizes[i]}
-			infos[i].FromRows = len(parts.shapes[i]) > 1
-			err = parts.gather(i, write)
-		} else {
-			infos[i] = infoOf(t)
-			err = copier.export(t, write)
-		}
-		if err != nil {
-			return nil, err
-		}
-		infos[i].Checksum = sum
-	}
-
-	index := archiveIndex{Version: archiveVersion, Step: step, Tensors: slices.Clone(infos)}
-	for i, info := range infos {
 		quoted := strconv.Quote(info.Name)
 		index.Tensors[i].Name = quoted[1 : len(quoted)-1]
+		if len(info.Parts) > 0 {
+			index.Version = partFilesVersion
+		}
 	}
+
 	entry, err := archive.CreateHeader(&zip.FileHeader{Name: indexName, Method: zip.Store})
-	if err != nil {
-		return nil, err
-	}
-	if err := json.NewEncoder(entry).Encode(index); err != nil {
-		return nil, err
-	}
-	return infos, archive.Close()
-}
-
-// readArchive loads a checkpoint of the given size into state, and returns its step. It reads directly into
-// the tensors, so they may hold anything after an error. It leaves the parts of sharded tensors to readParts.
-func readArchive(r io.ReaderAt, size int64, state State) (step int, err error) {
-	index, entries, err := openArchive(r, size)
-	if err != nil {
-		return 0, err
-	}
-
-	restorer, isRestorer := state.(Restorer)
-	var tensors []Tensor
-	if isRestorer {
-		tensors, err = allocateAll(restorer, index.Tensors)
-	} else {
-		tensors, err = matchingTensors(state, index.Tensors)
-	}
-	if err != nil {
-		return 0, err
-	}
-
-	var copier copier
-	defer copier.close()
-	for i, t := range tensors {
-		if t.isPart() {
-			continue
-		}
-
-		load := func(read func([]byte) error) error { return copier.fillAll(t, read) }
-		if err := readEntry(entries[i], index.Tensors[i], load); err != nil {
-			return 0, err
-		}
-	}
-
-	if isRestorer {
-		if err := restorer.Restore(tensors); err != nil {
-			return 0, incompatible(err)
-		}
-	}
-	return index.Step, nil
-}
-
-// readParts sends the sharded tensors of a checkpoint to their ranks. readArchive must have accepted the checkpoint for
-// the tensors of the partStream.
-func readParts(r io.ReaderAt, size int64, parts *partStream) error {
-	index, entries, err := openArchive(r, size)
 	if err != nil {
 		return err
 	}
-
-	for i, info := range index.Tensors {
-		if !parts.tensors[i].isPart() {
-			continue
-		}
-		if info.Bytes != parts.sizes[i] {
-			return incompatible(fmt.Errorf("it has tensor %v, but the parts have %d bytes", info, parts.sizes[i]))
-		}
-		if shape := parts.shapes[i]; len(shape) > 1 && len(info.Shape) > 1 && !slices.Equal(shape, info.Shape) {
-			return incompatible(fmt.Errorf("it has tensor %v, but the parts add up to the shape %v", info, shape))
-		}
-
-		load := func(read func([]byte) error) error { return parts.scatter(i, read) }
-		if err := readEntry(entries[i], info, load); err != nil {
-			return err
-		}
+	if err := json.NewEncoder(entry).Encode(index); err != nil {
+		return err
 	}
-	return nil
+	return archive.Close()
 }
 
-// openArchive returns the index of a checkpoint, and an entry of the right size for each of its tensors.
-func openArchive(r io.ReaderAt, size int64) (index archiveIndex, entries []*zip.File, err error) {
-	archive, err := zip.NewReader(r, size)
-	if err != nil {
-		return index, nil, damaged(err)
+// entryHeader returns a complete header, with which package zip does not compute the checksum again.
+func entryHeader(i int, info tensorInfo) *zip.FileHeader {
+	const (
+		zipVersion = 20
+		// With this flag, the sizes follow the contents, where they have room for 4 GiB and more.
+		hasDataDescriptor = 0x8
+	)
+
+	header := &zip.FileHeader{Name: entryName(i), Method: zip.Store, Flags: hasDataDescriptor}
+	header.CreatorVersion = zipVersion
+	header.ReaderVersion = zipVersion
+	if size := uint64(info.entryBytes()); size > 0 {
+		header.CRC32 = info.Checksum
+		header.CompressedSize64 = size
+		header.UncompressedSize64 = size
 	}
-	if err := checkEntries(archive.File, size); err != nil {
-		return index, nil, damaged(err)
+	return header
+}
+
+// An archive is the checked table of contents of a file.
+type archive struct {
+	archiveIndex
+	entries   []*zip.File    // by tensor, each with the size that the index gives
+	partBytes map[string]int // the size of each file of parts
+	digest    uint32         // of the index, which includes the checksums of all tensors
+}
+
+// readArchive reads the table of contents of a file with the given size.
+func readArchive(r io.ReaderAt, size int64) (*archive, error) {
+	file, err := zip.NewReader(r, size)
+	if err != nil {
+		return nil, damaged(err)
+	}
+	if err := checkEntries(file.File, size); err != nil {
+		return nil, damaged(err)
 	}
 
-	last := len(archive.File) - 1
-	index, err = readIndex(archive.File[last])
+	last := len(file.File) - 1
+	a := &archive{entries: file.File[:last], digest: file.File[last].CRC32}
+	a.archiveIndex, err = readIndex(file.File[last])
 	if err != nil {
-		return index, nil, damaged(err)
+		return nil, damaged(err)
 	}
-	if index.Version != archiveVersion {
-		return index, nil, fmt.Errorf("it has format version %d, want %d; use the release of Ringo that wrote it",
-			index.Version, archiveVersion)
+	if a.Version != selfContainedVersion && a.Version != partFilesVersion {
+		return nil, fmt.Errorf("it has format version %d, want at most %d; use the release of Ringo that wrote it",
+			a.Version, partFilesVersion)
 	}
 
-	entries = archive.File[:last]
-	if err := index.validate(entries); err != nil {
-		return index, nil, damaged(err)
+	if err := a.validate(); err != nil {
+		return nil, damaged(err)
 	}
-	return index, entries, nil
+	a.partBytes, err = sizesOfPartFiles(a.Tensors)
+	if err != nil {
+		return nil, damaged(err)
+	}
+	return a, nil
 }
 
 // checkEntries checks the names of an archive's entries, and that they fit in its size. That limits the memory
@@ -222,90 +188,37 @@ func readIndex(entry *zip.File) (index archiveIndex, err error) {
 	return index, nil
 }
 
-// validate checks that the index describes the given entries.
-func (x archiveIndex) validate(entries []*zip.File) error {
-	if x.Step < 0 {
-		return fmt.Errorf("its step is %d", x.Step)
+// validate checks that the index describes the entries.
+func (a *archive) validate() error {
+	if a.Step < 0 {
+		return fmt.Errorf("its step is %d", a.Step)
 	}
 
-	hasSize := func(t tensorInfo, entry *zip.File) bool { return uint64(t.Bytes) == entry.UncompressedSize64 }
-	if !slices.EqualFunc(x.Tensors, entries, hasSize) {
+	hasSize := func(t tensorInfo, entry *zip.File) bool { return uint64(t.entryBytes()) == entry.UncompressedSize64 }
+	if !slices.EqualFunc(a.Tensors, a.entries, hasSize) {
 		return errors.New("its entries differ from " + indexName)
 	}
-	return manifest{Tensors: x.Tensors}.validate()
+	return manifest{Tensors: a.Tensors}.validate()
 }
 
-// allocateAll returns new memory for the described tensors.
-func allocateAll(r Restorer, infos []tensorInfo) (tensors []Tensor, err error) {
-	tensors = make([]Tensor, len(infos))
-	for i, info := range infos {
-		if tensors[i], err = allocateTensor(r, info); err != nil {
-			return nil, incompatible(err)
+// sizesOfPartFiles checks that the parts add up to their tensors, and that those in one file follow each other. A
+// damaged index therefore cannot ask for more memory than the files have bytes.
+func sizesOfPartFiles(infos []tensorInfo) (map[string]int, error) {
+	sizes := map[string]int{}
+	for _, info := range infos {
+		left := info.Bytes - info.entryBytes()
+		for _, part := range info.Parts {
+			if part.Offset != sizes[part.File] || part.Bytes <= 0 || part.Bytes > left {
+				return nil, fmt.Errorf("tensor %q has a part of %d bytes at offset %d of %q", info.Name, part.Bytes, part.Offset, part.File)
+			}
+			sizes[part.File] += part.Bytes
+			left -= part.Bytes
+		}
+		if left > 0 {
+			return nil, fmt.Errorf("the parts of tensor %q lack %d bytes", info.Name, left)
 		}
 	}
-	return tensors, nil
-}
-
-// matchingTensors returns the tensors of state, if they are the described ones.
-func matchingTensors(state State, infos []tensorInfo) ([]Tensor, error) {
-	tensors, err := state.Tensors()
-	if err != nil {
-		return nil, err
-	}
-
-	saved := manifest{Tensors: slices.Clone(infos)}
-	var own manifest
-	for i, t := range tensors {
-		own.Tensors = append(own.Tensors, infoOf(t))
-		if i >= len(infos) {
-			continue
-		}
-
-		elements := countElements(infos[i].Shape)
-		switch {
-		// Parts can come from a whole tensor, so a program can shard a tensor that it used to replicate. readParts compares
-		// the shapes, because this rank's part may be empty.
-		case t.isPart():
-			saved.Tensors[i].IsPart = true
-			saved.Tensors[i].Total = elements
-		case infos[i].FromRows && len(t.Shape) == 1:
-			saved.Tensors[i].Shape = []int{elements}
-		}
-	}
-	if got, want, differ := firstDifference(saved, own); differ {
-		if totalsDiffer(saved, own) {
-			return nil, fmt.Errorf("the file does not fit the program: it has %s, but the state has %s; %s; "+
-				"for another model, use another directory", got, want, totalAdvice)
-		}
-		return nil, incompatible(fmt.Errorf("it has %s, but the state has %s", got, want))
-	}
-	return tensors, nil
-}
-
-// readEntry verifies the tensor that info describes while load reads all of it. Each call of read fills its argument
-// with the next bytes.
-func readEntry(entry *zip.File, info tensorInfo, load func(read func([]byte) error) error) error {
-	r, err := entry.OpenRaw()
-	if err != nil {
-		return damaged(err)
-	}
-
-	var sum uint32
-	err = load(func(piece []byte) error {
-		if _, err := io.ReadFull(r, piece); err != nil {
-			return damaged(fmt.Errorf("tensor %q: %w", info.Name, err))
-		}
-		sum = preempt.UpdateCRC32(sum, piece)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	if sum != info.Checksum {
-		return damaged(fmt.Errorf("tensor %q has the checksum %08x, want %08x", info.Name, sum, info.Checksum))
-	}
-	return nil
+	return sizes, nil
 }
 
 func damaged(cause error) error {

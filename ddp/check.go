@@ -21,16 +21,17 @@ func (j *Job) Check(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Check: state is nil")
 	}
-	return j.doChecked(ctx, callCheck, state, func(*allreduce.Group) error { return nil })
+	checksum := func() (stateChecksum, error) { return j.checksum(state) }
+	return j.doChecked(ctx, callCheck, checksum, func(*allreduce.Group) error { return nil })
 }
 
-// doChecked runs f as a transaction that first compares the ranks' state, unless that is nil.
-func (j *Job) doChecked(ctx context.Context, c call, state State, f func(*allreduce.Group) error) error {
+// doChecked runs f as a transaction that first compares the ranks' results of checksum, if they are valid.
+func (j *Job) doChecked(ctx context.Context, c call, checksum func() (stateChecksum, error), f func(*allreduce.Group) error) error {
 	if err := j.usable(); err != nil {
 		return err
 	}
 
-	sums, err := j.checksum(state)
+	sums, err := checksum()
 	if err != nil {
 		return j.fail(err)
 	}
@@ -66,22 +67,31 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 	var copier copier
 	defer copier.close()
 
-	j.checksums = j.checksums[:0]
-	for _, t := range tensors {
+	sums := make([]uint32, len(tensors))
+	for i, t := range tensors {
 		if !t.isReplicated() {
 			continue
 		}
-		sum, err := copier.checksum(t)
-		if err != nil {
+		if sums[i], err = copier.checksum(t); err != nil {
 			return stateChecksum{}, err
 		}
-		j.checksums = append(j.checksums, sum)
+	}
+	return j.combineChecksums(tensors, sums), nil
+}
+
+// combineChecksums is checksum for tensors whose checksums are known. It uses only those of the replicated tensors.
+func (j *Job) combineChecksums(tensors []Tensor, sums []uint32) stateChecksum {
+	j.checksums = j.checksums[:0]
+	for i, t := range tensors {
+		if t.isReplicated() {
+			j.checksums = append(j.checksums, sums[i])
+		}
 	}
 
 	// Combine the checksums with a different CRC polynomial than the one that has produced them. With the same
 	// one, equal changes in two tensors could cancel out.
 	total := crc32.Checksum(mem.Of(j.checksums).Bytes(), crc32.MakeTable(crc32.Castagnoli))
-	return stateChecksum{valid: true, total: total, tensors: tensors}, nil
+	return stateChecksum{valid: true, total: total, tensors: tensors}
 }
 
 // compareStates compares the checksums of the latest exchange, if all ranks that have the state have sent one.

@@ -1,7 +1,6 @@
 package ddp
 
 import (
-	"archive/zip"
 	"bytes"
 	"context"
 	"errors"
@@ -11,7 +10,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -27,22 +25,23 @@ import (
 
 // putCheckpoint writes a checkpoint as another job would have, and returns its path.
 func putCheckpoint(t *testing.T, dir string, id checkpointID, tensors ...Tensor) string {
-	require.NoError(t, checkpointDir(dir).create(id, func(f *os.File) error {
-		_, err := writeArchive(f, id.step, tensors, nil)
-		return err
-	}))
-	return checkpointDir(dir).path(id)
+	path := checkpointDir(dir).pathAs(completeName, id)
+	require.NoError(t, os.WriteFile(path, archiveOf(t, id.step, tensors), 0o600))
+	return path
 }
 
-// readDir returns the contents of the files in dir, by name.
+// readDir returns the contents of the files in dir, by name. Those of a directory are empty.
 func readDir(t *testing.T, dir string) map[string]string {
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
 
 	files := map[string]string{}
 	for _, entry := range entries {
-		data, err := os.ReadFile(filepath.Join(dir, entry.Name()))
-		require.NoError(t, err)
+		var data []byte
+		if !entry.IsDir() {
+			data, err = os.ReadFile(filepath.Join(dir, entry.Name()))
+			require.NoError(t, err)
+		}
 		files[entry.Name()] = string(data)
 	}
 	return files
@@ -218,7 +217,7 @@ func TestCheckpointPrunes(t *testing.T) {
 	})
 }
 
-// The state is read after the room has been made, and before anything is written.
+// A killed job has left these. The write fails, so they cannot have been deleted after it.
 func TestLeftoversAreDeletedBeforeWrite(t *testing.T) {
 	dir := checkpointDir(testenv.TempDir(t))
 	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
@@ -227,14 +226,16 @@ func TestLeftoversAreDeletedBeforeWrite(t *testing.T) {
 			putCheckpoint(t, string(dir), checkpointID{1, step})
 		}
 		require.NoError(t, os.WriteFile(dir.pathAs(partialName, checkpointID{2, 3}), nil, 0o600))
+		for _, format := range []string{partialShardedName, deletedName} {
+			require.NoError(t, os.MkdirAll(filepath.Join(dir.pathAs(format, checkpointID{2, 4}), "file"), 0o700))
+		}
 
-		var found []string
-		require.NoError(t, j.Checkpoint(ctx, stateFunc(func() []Tensor {
-			found = slices.Collect(maps.Keys(readDir(t, string(dir))))
-			return nil
-		})))
-		assert.ElementsMatch(t, []string{"checkpoint-1-1.zip", "checkpoint-1-2.zip"}, found)
+		obstacle := dir.pathAs(partialName, checkpointID{fence: j.fence()})
+		require.NoError(t, os.Mkdir(obstacle, 0o700))
+		require.ErrorContains(t, j.Checkpoint(ctx, Tensors{}), obstacle)
+		require.NoError(t, os.Remove(obstacle))
 	})
+	assert.ElementsMatch(t, []string{"checkpoint-1-1.zip", "checkpoint-1-2.zip"}, slices.Collect(maps.Keys(readDir(t, string(dir)))))
 }
 
 // A later job may publish a checkpoint just after this one has looked for any.
@@ -310,9 +311,9 @@ func TestLatestCheckpointHasHighestFence(t *testing.T) {
 	for _, id := range []checkpointID{{9, 500}, {10, 9}, {10, 10}} {
 		putCheckpoint(t, dir, id)
 	}
-	id, _, err := checkpointDir(dir).latest()
+	latest, _, err := checkpointDir(dir).latest()
 	require.NoError(t, err)
-	assert.Equal(t, checkpointID{10, 10}, id)
+	assert.Equal(t, checkpointID{10, 10}, latest.checkpointID)
 }
 
 func TestFailedWriteKeepsCheckpoint(t *testing.T) {
@@ -321,8 +322,8 @@ func TestFailedWriteKeepsCheckpoint(t *testing.T) {
 	putCheckpoint(t, dir, id, counter(1))
 	before := readDir(t, dir)
 
-	err := checkpointDir(dir).create(id, func(f *os.File) error {
-		_, err := f.WriteString("half")
+	err := checkpointDir(dir).create(id, func(w io.Writer) error {
+		_, err := io.WriteString(w, "half")
 		assert.Equal(t, before[id.name(completeName)], readDir(t, dir)[id.name(completeName)], "during the write")
 		return errors.Join(err, errCrashed)
 	})
@@ -453,89 +454,4 @@ func TestResumeSurvivesEveryCrash(t *testing.T) {
 			return nil
 		})
 	}
-}
-
-func TestArchiveAllocatesNoCopy(t *testing.T) {
-	state := Tensors{NewTensor("large", make([]byte, 2*pieceBytes))}
-	f, err := os.Create(filepath.Join(testenv.TempDir(t), "archive"))
-	require.NoError(t, err)
-	defer f.Close()
-
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	_, err = writeArchive(f, 1, state, nil)
-	require.NoError(t, err)
-	size, err := f.Seek(0, io.SeekCurrent)
-	require.NoError(t, err)
-	_, err = readArchive(f, size, state)
-	require.NoError(t, err)
-
-	runtime.ReadMemStats(&after)
-	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(pieceBytes))
-}
-
-func archiveOf(t testing.TB, step int, tensors []Tensor) []byte {
-	var b bytes.Buffer
-	_, err := writeArchive(&b, step, tensors, nil)
-	require.NoError(t, err)
-	return b.Bytes()
-}
-
-// A changed bit must give an error, unless it is in a field that has no effect on the result.
-func TestArchiveDetectsDamage(t *testing.T) {
-	archive := archiveOf(t, 12, someTensors())
-	for bit := range 8 * len(archive) {
-		archive[bit/8] ^= 1 << (bit % 8)
-		state := &lazyState{}
-		step, err := readArchive(bytes.NewReader(archive), int64(len(archive)), state)
-		archive[bit/8] ^= 1 << (bit % 8)
-
-		if err == nil {
-			require.Equal(t, archive, archiveOf(t, step, state.tensors), "bit %d", bit)
-		} else {
-			require.ErrorContains(t, err, "damaged", "bit %d", bit)
-			require.Zero(t, state.restores)
-		}
-	}
-}
-
-func FuzzReadArchive(f *testing.F) {
-	f.Add(archiveOf(f, 0, nil))
-	f.Add(archiveOf(f, 12, someTensors()))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		_, _ = readArchive(bytes.NewReader(data), int64(len(data)), Tensors(someTensors())) // must not panic
-		checkRoundTrip(t, data)
-	})
-}
-
-// FuzzIndex reaches the checks behind the index's checksum, which FuzzReadArchive hardly passes.
-func FuzzIndex(f *testing.F) {
-	f.Add([]byte(`{"Version":1,"Step":3,"Tensors":[{"Name":"a\\n","Type":"uint8","Shape":[0],"Bytes":0}]}`))
-	f.Fuzz(func(t *testing.T, index []byte) {
-		var b bytes.Buffer
-		archive := zip.NewWriter(&b)
-		_, err := archive.CreateHeader(&zip.FileHeader{Name: entryName(0)})
-		require.NoError(t, err)
-		entry, err := archive.CreateHeader(&zip.FileHeader{Name: indexName})
-		require.NoError(t, err)
-		_, err = entry.Write(index)
-		require.NoError(t, errors.Join(err, archive.Close()))
-
-		checkRoundTrip(t, b.Bytes())
-	})
-}
-
-// checkRoundTrip checks that an archive is rejected, or has contents that can be written and read again.
-func checkRoundTrip(t *testing.T, data []byte) {
-	state := &lazyState{}
-	step, err := readArchive(bytes.NewReader(data), int64(len(data)), state)
-	if err != nil {
-		return
-	}
-	require.GreaterOrEqual(t, step, 0)
-
-	data = archiveOf(t, step, state.tensors)
-	again, err := readArchive(bytes.NewReader(data), int64(len(data)), Tensors(state.tensors))
-	require.NoError(t, err)
-	require.Equal(t, step, again)
 }

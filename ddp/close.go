@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"os/signal"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 // closeTimeout limits the wait in Close. It is longer than the default time to detect a failed rank, so that
@@ -24,10 +26,21 @@ const closeTimeout = 25 * time.Second
 // Ranks that close together at the same step compare the state of their latest [Job.Next], and return
 // [ErrDiverged] if it differs. They skip this if Config.CheckEvery is negative or State.Tensors fails.
 //
+// Close waits for the write of a [Job.StartCheckpoint], without a limit, and returns its error unless another call has
+// done so. Only ranks that close together learn of each other's failed writes.
+//
 // Close returns [ErrRanksChanged] again if the program has not called [Job.Resume] since it got that error.
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
+	defer j.snapshot.free()
+
+	err := j.close()
+	return joinErrors(err, j.takeBackgroundError())
+}
+
+// close is Close except for the result of a write in the background.
+func (j *Job) close() error {
 	defer j.stopHeartbeats()
 	j.scheduler.close()
 
@@ -37,10 +50,11 @@ func (j *Job) Close() error {
 	}
 	j.state = nil
 
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	var waitsForWrite atomic.Bool
+	ctx, cancel := runclock.WithLimit(context.Background(), closeTimeout, context.DeadlineExceeded, waitsForWrite.Load)
 	defer cancel()
 	wasLeader := j.leader
-	divergence := j.finalExchange(ctx, sums)
+	divergence := j.finalExchange(ctx, sums, &waitsForWrite)
 	if j.leader && !wasLeader {
 		j.logger().Warn("the leader has failed after the job's last call, so results that it wrote alone may be missing; " +
 			"write them in Job.Save")
@@ -86,13 +100,18 @@ func (j *Job) departureContext(ctx context.Context) context.Context {
 
 // finalExchange takes part in one more exchange of statuses, which tells the other ranks that this one is
 // closing. If a rank fails meanwhile, it recovers and repeats the exchange. It returns an error only if the
-// final states differ.
-func (j *Job) finalExchange(ctx context.Context, sums stateChecksum) (divergence error) {
+// final states differ. It sets waitsForWrite, which pauses the limit of ctx, while it waits for a checkpoint.
+func (j *Job) finalExchange(ctx context.Context, sums stateChecksum, waitsForWrite *atomic.Bool) (divergence error) {
 	// A failed recovery ends the loop by setting j.err. A joining rank has nothing that the others could need.
 	for j.usable() == nil && !j.Joining() {
 		err := j.gather(ctx, status{call: callClose, leave: j.leave.pending(), checked: sums.valid, checksum: sums.total})
 		if err == nil {
 			divergence = cmp.Or(divergence, j.compareFinalStates(ctx, sums.tensors))
+			waitsForWrite.Store(true)
+			err = j.settleFinalWrite(ctx)
+			waitsForWrite.Store(false)
+		}
+		if err == nil {
 			err = j.dismissJoiners(ctx)
 		}
 		if err == nil {
@@ -101,6 +120,20 @@ func (j *Job) finalExchange(ctx context.Context, sums stateChecksum) (divergence
 		_ = j.recover(ctx, err) // this rank's results are complete in any case
 	}
 	return divergence
+}
+
+// settleFinalWrite leaves the result of a write in the background for takeBackgroundError, if all ranks are closing.
+// Otherwise the ranks that continue will return it.
+func (j *Job) settleFinalWrite(ctx context.Context) error {
+	if !j.allRanks(func(s status) bool { return s.call == callClose }) {
+		return nil
+	}
+
+	writeErr, err := j.settleBackground(ctx)
+	if writeErr != nil && j.background != nil {
+		j.background.err = writeErr
+	}
+	return err
 }
 
 // dismissJoiners tells the ranks that are waiting for the state that the job has finished, if the latest

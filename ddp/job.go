@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -140,6 +141,9 @@ type Job struct {
 	// barrier is Group.Barrier. Tests replace it to fail a commit on some ranks only.
 	barrier func(*allreduce.Group, context.Context) error
 
+	// wrapFile is nil except in tests, which delay or fail the writes to the files of a checkpoint.
+	wrapFile func(io.Writer) io.Writer
+
 	step          int
 	startedAt     int          // step at the latest Next
 	shard, shards int          // rank and size when the step's samples were divided
@@ -152,7 +156,9 @@ type Job struct {
 	checksums     []uint32   // by replicated tensor
 	views         *viewWatch // nil until a Next with a state of type Tensors
 	checkpoints   checkpoints
-	early         *earlyNext // the result of a Next that Resume has made, until the program calls Next
+	background    *backgroundWrite // nil if StartCheckpoint has no result to return
+	snapshot      snapshotBuffer   // in use until the goroutine of background has ended
+	early         *earlyNext       // the result of a Next that Resume has made, until the program calls Next
 
 	// These are for a job with sharded tensors; see regroup.go.
 	departed   []int // the launch ranks that have gone since the job last regrouped

@@ -31,6 +31,9 @@ type tensorInfo struct {
 	// tensor, it can be loaded into a whole tensor with one axis.
 	FromRows bool `json:",omitempty"`
 
+	// Parts says where a checkpoint has the tensor's bytes, if they are not in its archive.
+	Parts []storedPart `json:",omitempty"`
+
 	// These describe a part. A checkpoint has only whole tensors.
 	IsPart bool `json:"-"`
 	Total  int  `json:"-"`

@@ -1,7 +1,7 @@
 package ddp
 
-// A checkpoint holds each sharded tensor whole, exactly as if one process had it. It does not record how the
-// tensor was divided, so any number of ranks can resume from it.
+// The index of a checkpoint describes each sharded tensor whole, as if one process had it. A rank can read any range
+// of its bytes, whichever files they are in, so any number of ranks can resume from it.
 
 import (
 	"cmp"

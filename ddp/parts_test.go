@@ -3,6 +3,7 @@ package ddp
 import (
 	"bytes"
 	"context"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -26,6 +27,14 @@ func partsOf(j *Job, seed uint64, wholes Tensors) (parts Tensors) {
 	return parts
 }
 
+func randomBytes(random *rand.Rand, n int) []byte {
+	data := make([]byte, n)
+	for i := range data {
+		data[i] = byte(random.Uint32())
+	}
+	return data
+}
+
 func clearAll(tensors Tensors) Tensors {
 	for _, t := range tensors {
 		clear(t.Data)
@@ -35,10 +44,10 @@ func clearAll(tensors Tensors) Tensors {
 
 // latestCheckpoint returns the path of the latest checkpoint in dir.
 func latestCheckpoint(t *testing.T, dir string) string {
-	id, found, err := checkpointDir(dir).latest()
+	latest, found, err := checkpointDir(dir).latest()
 	require.NoError(t, err)
 	require.True(t, found)
-	return checkpointDir(dir).path(id)
+	return checkpointDir(dir).path(latest)
 }
 
 // The file is the one that a single process writes. Only one rank can see it.
@@ -46,11 +55,7 @@ func TestPartsResumeOnAnyRanks(t *testing.T) {
 	random := testenv.Rand(t)
 	var wholes Tensors
 	for i, size := range []int{1, 1000, 2*pieceBytes + 5} {
-		data := make([]byte, size)
-		for k := range data {
-			data[k] = byte(random.Uint32())
-		}
-		wholes = append(wholes, NewTensor(strings.Repeat("t", i+1), data))
+		wholes = append(wholes, NewTensor(strings.Repeat("t", i+1), randomBytes(random, size)))
 	}
 
 	dir := testenv.TempDir(t)
@@ -197,7 +202,7 @@ func TestChangeOfPartAfterCheckpoint(t *testing.T) {
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
 		assert.ErrorContains(t, err, `tensor "own" has changed on rank 1`)
 	})
-	assert.Regexp(t, `-0\.zip$`, latestCheckpoint(t, dir))
+	assert.Regexp(t, `-0\.sharded$`, latestCheckpoint(t, dir))
 }
 
 // table returns this rank's rows of a table whose elements are their own indices. Rank 0 of several has no rows.

@@ -8,7 +8,8 @@ import (
 )
 
 // A partStream moves the parts of sharded tensors between their ranks and the root, which writes or reads a checkpoint.
-// It moves one piece at a time, in the order of the file, so the root needs memory for only one piece.
+// It serves ranks that do not share a directory. It moves one piece at a time, in the order of the file, so the
+// root needs memory for only one piece.
 //
 // The other ranks cannot see whether the root has a problem with its file. They send or receive all of their
 // pieces in any case, so the root must finish the transfer before it reports such a problem.
@@ -18,10 +19,6 @@ type partStream struct {
 	root    int
 	tensors []Tensor
 	copier  copier
-
-	// These describe each whole sharded tensor, by its index in tensors.
-	sizes  []int // in bytes
-	shapes [][]int
 
 	pieces []piece // those that this rank has yet to move
 	err    error   // of the group or a device; it ends the transfer
@@ -34,65 +31,19 @@ type piece struct {
 	off, n int // in bytes, within the part
 }
 
-// newPartStream returns a stream for the parts of state, which the caller must close. All ranks must call it with the
-// same root, just after an exchange of statuses. If the parts do not add up to whole tensors, all ranks get the same
-// failure instead. err is an error of the attempt.
-func (j *Job) newPartStream(ctx context.Context, state State, root int) (s *partStream, failure, err error) {
-	defer stopTimer(j.watchJoiners())
-	s = &partStream{ctx: ctx, group: j.group, root: root}
-
-	// A joining Restorer has no tensors yet. It fails below, because its manifest differs from the root's.
-	_, isRestorer := state.(Restorer)
-	if isRestorer && !j.Joining() {
-		return nil, nil, invalidf("the job has sharded tensors, so its state must not implement Restorer")
-	}
-	if !isRestorer {
-		if s.tensors, err = j.tensorsOf(state); err != nil {
-			return nil, nil, err
-		}
-	}
-
-	own := j.newManifest(s.tensors)
-	own.Restorer = isRestorer
-	reference, err := j.broadcastManifest(ctx, own, s.root)
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := j.shareDifferences(ctx, j.compareManifests(own, reference, s.root)); err != nil {
-		return nil, nil, err
-	}
-
-	extents, err := j.gatherExtents(ctx, s.tensors)
-	if err != nil {
-		return nil, nil, err
-	}
-	rows, err := j.gatherRows(ctx, s.tensors)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	s.sizes = make([]int, len(s.tensors))
-	s.shapes = make([][]int, len(s.tensors))
-	for i, t := range s.tensors {
-		if !t.isPart() {
-			continue
-		}
-		if failure := j.checkCoverage(t, extents[i]); failure != nil {
-			return nil, failure, nil
-		}
-		if s.shapes[i], failure = j.wholeShape(t, rows[i], extents[i]); failure != nil {
-			return nil, failure, nil
-		}
-		for _, e := range extents[i] {
+// newPartStream returns a stream for the parts that l describes. The caller must close it.
+func newPartStream(ctx context.Context, g *allreduce.Group, l *layout, root int) *partStream {
+	s := &partStream{ctx: ctx, group: g, root: root, tensors: l.tensors}
+	for i, extents := range l.extents {
+		for _, e := range extents {
 			s.add(i, e)
 		}
 	}
-	return s, nil, nil
+	return s
 }
 
 // add appends the next part of a tensor to the transfer.
 func (s *partStream) add(tensor int, e extent) {
-	s.sizes[tensor] += e.bytes
 	if !s.isRoot() && e.rank != s.group.Rank() {
 		return
 	}

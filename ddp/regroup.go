@@ -58,6 +58,10 @@ func (j *Job) noteLosses(g *allreduce.Group) {
 // regroup settles the ranks, unless the latest transaction has done so, and prepares the job for another Resume. It
 // returns ErrRanksChanged if that succeeds.
 func (j *Job) regroup(ctx context.Context) error {
+	// A rank that has failed may have finished its file. Resume then finds the checkpoint that this rank completes.
+	if err := j.background.wait(ctx); err != nil {
+		return j.fail(err)
+	}
 	if err := j.settleRanks(ctx); err != nil {
 		return err
 	}
@@ -113,6 +117,7 @@ func (j *Job) startOver() {
 	j.state = nil
 	j.views = nil
 	j.checkpoints = checkpoints{}
+	j.abandonBackground()
 
 	j.step = 0
 	j.startedAt = 0
@@ -141,7 +146,13 @@ func (j *Job) saveBeforeChange(ctx context.Context) (writeErr, err error) {
 		writer = j.senior()
 	}
 
-	writeErr, err = j.writeParts(ctx, j.state, writer)
+	// The result of a write in the background remains for the call that returns it.
+	if _, err := j.settleBackground(ctx); err != nil {
+		return nil, j.markAdmission(err)
+	}
+
+	c := &checkpointCall{job: j, state: j.state}
+	writeErr, err = c.writeParts(ctx, writer)
 	if err != nil {
 		return nil, j.markAdmission(err)
 	}
@@ -150,6 +161,9 @@ func (j *Job) saveBeforeChange(ctx context.Context) (writeErr, err error) {
 	}
 
 	j.partsSaved = writeErr == nil
+	if j.partsSaved {
+		j.history.noteDurable(j.commits+1, int(j.statuses[writer].step))
+	}
 	return writeErr, nil
 }
 

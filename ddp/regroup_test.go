@@ -31,8 +31,9 @@ type shardedProgram struct {
 	steps, period int
 	seed          uint64 // of the division into parts
 
-	withReducer bool
-	onStep      func(*Job) // if not nil, it is called before each update
+	withReducer  bool
+	inBackground bool       // the checkpoints before the last one use StartCheckpoint
+	onStep       func(*Job) // if not nil, it is called before each update
 }
 
 const shardedElements = 11
@@ -95,9 +96,13 @@ func (p shardedProgram) train(ctx context.Context, j *Job) ([]int64, error) {
 	if err := j.Resume(ctx, p.dir, state); err != nil {
 		return nil, err
 	}
+	if j.Step() < j.DurableStep() {
+		return nil, fmt.Errorf("resumed at step %d, although step %d is durable", j.Step(), j.DurableStep())
+	}
+
 	for j.Step() < p.steps {
 		if j.Step()%p.period == 0 {
-			if err := j.Checkpoint(ctx, state); err != nil {
+			if err := p.checkpoint(ctx, j, state); err != nil {
 				return nil, err
 			}
 		}
@@ -126,6 +131,14 @@ func (p shardedProgram) train(ctx context.Context, j *Job) ([]int64, error) {
 		}
 	}
 	return weights, j.Checkpoint(ctx, state)
+}
+
+func (p shardedProgram) checkpoint(ctx context.Context, j *Job, state State) error {
+	hasFallback := j.Step() > 0 // without any checkpoint, the job could not survive the failure of a rank
+	if p.inBackground && hasFallback {
+		return j.StartCheckpoint(ctx, state)
+	}
+	return j.Checkpoint(ctx, state)
 }
 
 func (p shardedProgram) endStep(ctx context.Context, j *Job, reducer *Reducer[float32]) (err error) {
@@ -191,7 +204,7 @@ func (p shardedProgram) countOperations(t *testing.T, ranks, rank int) int {
 func TestShardedSurvivesEveryCrash(t *testing.T) {
 	const ranks = 3
 	random := testenv.Rand(t)
-	p := shardedProgram{steps: 4, period: 2, seed: random.Uint64()}
+	p := shardedProgram{steps: 4, period: 2, seed: random.Uint64(), inBackground: true}
 
 	for _, victim := range []int{0, 2} {
 		operations := p.afterFirstStep(t).countOperations(t, ranks, victim)
@@ -234,6 +247,7 @@ func TestShardedWithRandomChanges(t *testing.T) {
 func testRandomChanges(t *testing.T, random *rand.Rand) {
 	p := shardedProgram{dir: testenv.TempDir(t), steps: 12, period: 1 + random.IntN(5), seed: random.Uint64()}
 	p.withReducer = random.IntN(2) == 0
+	p.inBackground = random.IntN(2) == 0
 	p.onStep = func(*Job) { compute() }
 
 	// One of the first ranks survives, and starts the later ones.
@@ -643,7 +657,7 @@ func TestShardedStopsBelowMinSize(t *testing.T) {
 					assert.ErrorContains(t, err, "lost the parts of rank 1")
 				} else {
 					assert.NoError(t, err)
-					assert.Regexp(t, `-1\.zip$`, latestCheckpoint(t, dir))
+					assert.Regexp(t, `-1\.sharded$`, latestCheckpoint(t, dir))
 				}
 			})
 		})

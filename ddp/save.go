@@ -1,6 +1,7 @@
 package ddp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,41 +36,43 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	if j.isolated {
 		return j.saveAlone(write)
 	}
-	return j.saveWith(ctx, state, j.onSenior(write))
+	if j.early != nil && j.err == nil { // Resume has made this rank's Next, and the other ranks are already past their Save
+		return nil
+	}
+
+	checksum := func() (stateChecksum, error) {
+		if !j.started() { // the ranks' states may still differ
+			return stateChecksum{}, nil
+		}
+		return j.checksum(state)
+	}
+	writeErr, err := j.saveWith(ctx, callSave, checksum, j.onSenior(write))
+	return cmp.Or(err, writeErr)
 }
 
 // A writeAttempt is the part of a transaction in which the ranks write something. Unless the attempt fails with err,
 // writeErr is the result of the write, which all ranks share.
-type writeAttempt func(context.Context, State) (writeErr, err error)
+type writeAttempt func(context.Context) (writeErr, err error)
 
-// saveWith implements Save and Checkpoint for a job that can communicate.
-func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) error {
+// saveWith implements Save and the methods that write a checkpoint, for a job that can communicate. It calls checksum once,
+// before the transaction. writeErr is that of the attempt that has committed, and err means that none has.
+func (j *Job) saveWith(ctx context.Context, c call, checksum func() (stateChecksum, error), attempt writeAttempt) (writeErr, err error) {
 	if err := j.requireResume("Save"); err != nil {
-		return err
+		return nil, err
 	}
-
-	switch {
-	case j.early != nil && j.err == nil: // Resume has made this rank's Next, and the other ranks are already past their Save
-		return nil
-	case j.err == nil && j.Joining(): // a rank that has left gets j.err from doChecked
+	if j.err == nil && j.Joining() { // a rank that has left gets j.err from doChecked
 		if err := j.standBy(ctx); err != nil {
-			return err
+			return nil, err
 		}
-		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
+		return nil, invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
 	}
 
-	compared := state
-	if !j.started() {
-		compared = nil // the ranks' states may still differ
-	}
-
-	var writeErr error // of the attempt that commits
-	err := j.doChecked(ctx, callSave, compared, func(*allreduce.Group) (err error) {
-		writeErr, err = attempt(ctx, state)
+	err = j.doChecked(ctx, c, checksum, func(*allreduce.Group) (err error) {
+		writeErr, err = attempt(ctx)
 		return err
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	// Leave the job only after the transaction has committed, which proves that another job is the cause. A writer
@@ -77,7 +80,7 @@ func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) e
 	// But it fails above, without ErrSuperseded, so that the launcher replaces it.
 	if errors.Is(writeErr, ErrSuperseded) {
 		j.Abort(writeErr)
-		return writeErr
+		return writeErr, nil
 	}
 
 	j.clearSaveRequest()
@@ -85,7 +88,7 @@ func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) e
 		j.scheduler.setPosition(j.rank, j.step)
 		j.scheduler.reportSave()
 	}
-	return writeErr
+	return writeErr, nil
 }
 
 // onSenior returns a writeAttempt that calls write on the most senior rank.
@@ -95,7 +98,7 @@ func (j *Job) onSenior(write func() error) writeAttempt {
 	var wrote bool
 	var result error
 
-	return func(ctx context.Context, _ State) (writeErr, err error) {
+	return func(ctx context.Context) (writeErr, err error) {
 		writer := j.senior()
 		if j.rank == writer && !wrote {
 			result = j.write(write)
@@ -127,9 +130,29 @@ func (j *Job) saveAlone(write func() error) error {
 // write calls f and adds the step and the rank to its error.
 func (j *Job) write(f func() error) error {
 	if err := f(); err != nil {
-		return fmt.Errorf("ddp: step %d: save on rank %d: %w", j.step, j.launchRank, err)
+		return saveError(j.step, j.launchRank, err)
 	}
 	return nil
+}
+
+func saveError(step, launchRank int, cause error) error {
+	return fmt.Errorf("ddp: step %d: save on rank %d: %w", step, launchRank, cause)
+}
+
+// shareFailure tells all ranks of g whether any has failed. failure is own if that is not nil, and otherwise
+// the error of the lowest rank that has one, as decodeError returns it. err is an error of the exchange itself.
+func shareFailure(ctx context.Context, g *allreduce.Group, own error) (failure, err error) {
+	failures, err := allreduce.AllGatherBytes(ctx, g, encodeError(own))
+	if own != nil || err != nil {
+		return own, err
+	}
+
+	for _, encoded := range failures {
+		if len(encoded) > 0 {
+			return decodeError(encoded), nil
+		}
+	}
+	return nil, nil
 }
 
 // An error travels to other ranks as one of these bytes, followed by its text.

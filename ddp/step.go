@@ -33,7 +33,7 @@ import (
 // Next returns [ErrStopped] or [ErrLeft] on request. It compares checksums of the state every Config.CheckEvery
 // steps, before a rank leaves, and before a rank joins a job with sharded tensors. If they differ, it returns
 // [ErrDiverged] with the rank and the tensor. It returns [allreduce.ErrInvalid] if the state has changed since
-// a [Job.Checkpoint] at this step.
+// a [Job.Checkpoint] or [Job.StartCheckpoint] at this step.
 func (j *Job) Next(ctx context.Context, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -349,7 +349,12 @@ func (j *Job) prepareComparison(start *stepStart) (err error) {
 // A sharded job first writes a checkpoint. If that fails, all ranks stop, and none leaves. The program then still has
 // all parts, and can try to save them in another way.
 func (j *Job) letLeave(ctx context.Context) (stop, err error) {
-	if j.history.sharded {
+	if !j.history.sharded {
+		// The rank that leaves may be writing a checkpoint. The result remains for the call that returns it.
+		if _, err := j.settleBackground(ctx); err != nil {
+			return nil, err
+		}
+	} else {
 		writeErr, err := j.saveBeforeChange(ctx)
 		if err != nil {
 			return nil, err

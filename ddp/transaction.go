@@ -42,6 +42,7 @@ type status struct {
 	checked                 bool
 	stop, leave, save       bool // requests
 	waitedOut               bool // see stepStart.deadline
+	writing                 bool // the result of a StartCheckpoint has yet to be returned
 }
 
 // A history holds facts that all ranks must know. Its fields only grow, and in every exchange each rank takes
@@ -52,6 +53,8 @@ type history struct {
 	admissions      int64
 	changedIn       int64 // the latest transaction in which the ranks with the state changed; see regroup.go
 	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see control.FailAfterClose
+	durableIn       int64 // the latest transaction whose checkpoint is durable
+	durableSteps    int64 // one more than the step of that checkpoint
 	leaveSeenIn     int64 // the latest Next in which a rank left
 	saveRequestedIn int64 // the latest Next that saw a request to save
 	savedIn         int64 // the latest Save
@@ -63,6 +66,8 @@ func (h *history) merge(other history) {
 	h.admissions = max(h.admissions, other.admissions)
 	h.changedIn = max(h.changedIn, other.changedIn)
 	h.closeSeenIn = max(h.closeSeenIn, other.closeSeenIn)
+	h.durableIn = max(h.durableIn, other.durableIn)
+	h.durableSteps = max(h.durableSteps, other.durableSteps)
 	h.leaveSeenIn = max(h.leaveSeenIn, other.leaveSeenIn)
 	h.saveRequestedIn = max(h.saveRequestedIn, other.saveRequestedIn)
 	h.savedIn = max(h.savedIn, other.savedIn)
@@ -86,22 +91,26 @@ const (
 	callResume
 	callResumeParts
 	callVerify
+	callStartCheckpoint
+	callWaitCheckpoint
 )
 
 func (c call) String() string {
 	return [...]string{
-		callNext:        "starting a step",
-		callReduce:      "reducing gradients",
-		callExchange:    "training or evaluating through an adapter",
-		callMean:        "computing a mean",
-		callDo:          "evaluating or in Job.Do",
-		callSync:        "copying new state",
-		callCheck:       "comparing the state",
-		callSave:        "saving",
-		callClose:       "closing",
-		callResume:      "resuming",
-		callResumeParts: "resuming a state with parts",
-		callVerify:      "starting a step after a checkpoint",
+		callNext:            "starting a step",
+		callReduce:          "reducing gradients",
+		callExchange:        "training or evaluating through an adapter",
+		callMean:            "computing a mean",
+		callDo:              "evaluating or in Job.Do",
+		callSync:            "copying new state",
+		callCheck:           "comparing the state",
+		callSave:            "saving",
+		callClose:           "closing",
+		callResume:          "resuming",
+		callResumeParts:     "resuming a state with parts",
+		callVerify:          "starting a step after a checkpoint",
+		callStartCheckpoint: "starting a checkpoint",
+		callWaitCheckpoint:  "waiting for a checkpoint",
 	}[c]
 }
 
@@ -160,6 +169,8 @@ func (j *Job) awaitDeparture(ctx context.Context) {
 
 // setStatus makes s, completed with the job's own fields, the input of the next exchange.
 func (j *Job) setStatus(s status) {
+	j.noticePublication()
+	s.writing = j.background != nil
 	s.history = j.history
 	s.commits = j.commits
 	s.joinedAt = j.joinedAt

@@ -245,38 +245,29 @@ func checksumsOf(tensors []Tensor) ([]uint32, error) {
 	return copier.checksums(tensors)
 }
 
-// rejectStale returns an error if a tensor of state, which has no parts, is stale. written describes the checkpoint that
-// is about to be published.
-func (j *Job) rejectStale(state State, written []tensorInfo) error {
-	sums := make([]uint32, len(written))
-	for i, info := range written {
-		sums[i] = info.Checksum
-	}
+// rejectStale returns an error if a tensor of state, which has no parts, is stale. sums has the checksums of its tensors.
+func (j *Job) rejectStale(state State, sums []uint32) error {
 	return staleError(j.views.findStale(viewsOf(state), sums))
 }
 
-// rejectStaleParts is rejectStale for a state with parts. All ranks must call it, and only the root of parts gets a
+// rejectStaleParts is rejectStale for a state with parts. All ranks must call it, and only root gets a
 // failure. err is an error of the attempt.
 //
 // The gradient may well be zero for all elements of one part, as for the rare words of an embedding table. A sharded
 // tensor therefore counts as changed if any of its parts has changed.
-func (j *Job) rejectStaleParts(ctx context.Context, state State, parts *partStream) (failure, err error) {
+func (j *Job) rejectStaleParts(ctx context.Context, state State, sums []uint32, l *layout, root int) (failure, err error) {
 	tensors := viewsOf(state)
 	canJudge := j.views.hasEvidence(len(tensors))
 
-	changes := make([]uint8, len(parts.tensors))
+	changes := make([]uint8, len(l.tensors))
 	if canJudge {
-		sums, err := checksumsOf(tensors)
-		if err != nil {
-			return nil, err
-		}
 		for i, sum := range sums {
 			if sum != j.views.initial[i] {
 				changes[i] = 1
 			}
 		}
 	}
-	if err := allreduce.AllReduce(ctx, j.group, changes, reduce.Max); err != nil || !canJudge || !parts.isRoot() {
+	if err := allreduce.AllReduce(ctx, j.group, changes, reduce.Max); err != nil || !canJudge || j.rank != root {
 		return nil, err
 	}
 
@@ -284,7 +275,7 @@ func (j *Job) rejectStaleParts(ctx context.Context, state State, parts *partStre
 	for i, t := range tensors {
 		watched[i] = watchedTensor{Tensor: t, bytes: t.memory().Len(), least: j.views.least[i], changed: changes[i] != 0}
 		if t.isPart() {
-			watched[i].bytes = parts.sizes[i]
+			watched[i].bytes = l.sizes[i]
 		}
 	}
 	return staleError(j.views.judge(watched)), nil

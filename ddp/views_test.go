@@ -80,7 +80,7 @@ func TestCheckpointOfStaleTensor(t *testing.T) {
 
 			if d.moves {
 				assert.Len(t, readDir(t, dir), 1)
-				assert.Regexp(t, `-0\.zip$`, latestCheckpoint(t, dir))
+				assert.Regexp(t, `-0\.(zip|sharded)$`, latestCheckpoint(t, dir))
 			}
 		})
 	}
