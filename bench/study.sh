@@ -187,6 +187,11 @@ study_charlm() {
   measure "${charlm[@]}" -bench CharLMFailures -benchtime 1x
 }
 
+# how long a checkpoint of sharded state stalls a job, and how long it takes (8 GiB of disk; 4 min)
+study_checkpoint() {
+  measure ./ddp -run '^$' -bench Checkpoint -benchtime 5x
+}
+
 # compare_hints CLUSTER MIX LOAD JOBS POLICY simulates 20 traces.
 compare_hints() {
   echo "== $1, $2, load $3"

@@ -57,7 +57,7 @@ func BenchmarkCheckpoint(b *testing.B) {
 		b.Run(fmt.Sprint(mib, "MiB"), func(b *testing.B) {
 			times := timeTable{}
 			dir := testenv.TempDir(b)
-			newCluster(b, Config{}, allreducetest.Timeout(time.Hour)).run(benchRanks, func(ctx context.Context, j *Job) {
+			newCluster(b, Config{}, allreducetest.Timeout(time.Hour), logTo(io.Discard)).run(benchRanks, func(ctx context.Context, j *Job) {
 				benchmarkRank(ctx, b, j, dir, mib<<20/benchRanks, times)
 			})
 

@@ -36,6 +36,8 @@
 //
 // If each rank holds only a part of a tensor, as with a sharded optimizer, declare that with [Tensor.Part].
 //
+// [Job.StartCheckpoint] writes a checkpoint while training continues, and [OpenCheckpoint] reads one without a job.
+//
 // On a GPU, use [NewDeviceTensor] and [NewDeviceReducer] instead.
 //
 // Bucketing follows Li et al., "PyTorch Distributed" (VLDB 2020). See docs/guides/training-runtimes.md for a guide.

@@ -24,12 +24,13 @@ func TestKilledProcess(t *testing.T) {
 
 	for _, minSize := range []string{"1", "4"} {
 		cmd := exec.CommandContext(t.Context(), ringo, "run", "-np", "4", "--restarts", "1",
-			program, "-kill", "55", "-steps", "60", "-dir", filepath.Join(dir, minSize))
+			program, "-kill", "105", "-steps", "110", "-dir", filepath.Join(dir, minSize))
 		cmd.Env = append(os.Environ(), "HOME="+dir, "RINGO_MIN_SIZE="+minSize)
 		output, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", output)
 
-		assert.Contains(t, string(output), "-50.zip step=50")
-		assert.Contains(t, string(output), fmt.Sprintf("weights: %.3f", serialWeights(60)))
+		// The kill may come before the checkpoint of step 100 has been written in the background.
+		assert.Regexp(t, `-50\.sharded step=50|-100\.sharded step=100`, string(output))
+		assert.Contains(t, string(output), fmt.Sprintf("weights: %.3f", serialWeights(110)))
 	}
 }

@@ -87,10 +87,8 @@ func train(ctx context.Context, job *ddp.Job, o options) ([]float64, error) {
 	}
 
 	for job.Step() < o.steps {
-		if job.Step()%checkpointPeriod == 0 {
-			if err := job.Checkpoint(ctx, state); err != nil {
-				return nil, err
-			}
+		if err := checkpoint(ctx, job, state); err != nil {
+			return nil, err
 		}
 		if err := job.Next(ctx, state); errors.Is(err, ddp.ErrStopped) {
 			return nil, cmp.Or(job.Checkpoint(ctx, state), err)
@@ -106,6 +104,17 @@ func train(ctx context.Context, job *ddp.Job, o options) ([]float64, error) {
 		}
 	}
 	return m.weights, job.Checkpoint(ctx, state)
+}
+
+// checkpoint saves the state if that is due.
+func checkpoint(ctx context.Context, job *ddp.Job, state ddp.State) error {
+	switch {
+	case job.Step() == 0: // the job cannot survive a failure until it has a checkpoint
+		return job.Checkpoint(ctx, state)
+	case job.Step()%checkpointPeriod == 0:
+		return job.StartCheckpoint(ctx, state)
+	}
+	return nil
 }
 
 // step updates the model with the gradient of all samples.

@@ -78,6 +78,18 @@ var logFormats = map[string][]logFormat{
 			`(?P<bytes>\S+) +out-of-place +(?P<plaintext>\S+ ± +\d+ %) +(?P<tls>\S+ ± +\d+ %) +(?P<change>\S+ %|not significant)`,
 		},
 	}},
+	"checkpoint": {{
+		columns: "state | copy (ms) | stall (ms) | first stall (ms) | own files (ms) | one writer (ms)",
+		row:     "$mib MiB | $copy | $stall | $first | $shared | $private",
+		patterns: []string{
+			`(?P<copy>\S+) copy-ms`,
+			`(?P<first>\S+) first-stall-ms`,
+			`(?P<stall>\S+) stall-ms`,
+			`(?P<shared>\S+) shared-ms`,
+			`(?P<private>\S+) private-ms`,
+			`^BenchmarkCheckpoint/(?P<mib>\d+)MiB.*-ms`,
+		},
+	}},
 	"hints": {{
 		columns:  "cluster, mix, load | policy | hints (%) | free network (%)",
 		row:      "$cluster, $load | $policy | $hints $hintsRange | $free $freeRange",
