@@ -48,11 +48,11 @@ func entryName(i int) string { return "tensors/" + strconv.Itoa(i) }
 func partFileName(rank int) string { return fmt.Sprintf("parts-%d.bin", rank) }
 
 // entryBytes returns the size of the tensor's entry in the archive.
-func (t tensorInfo) entryBytes() int {
-	if len(t.Parts) > 0 {
+func (info tensorInfo) entryBytes() int {
+	if len(info.Parts) > 0 {
 		return 0
 	}
-	return t.Bytes
+	return info.Bytes
 }
 
 // writeArchive writes an archive with the described tensors. It calls contents for each one whose entry is not empty.

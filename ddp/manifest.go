@@ -52,26 +52,26 @@ func infoOf(t Tensor) tensorInfo {
 }
 
 // String describes what must be the same on all ranks, which excludes the size of a part.
-func (t tensorInfo) String() string {
-	if t.IsPart {
-		return fmt.Sprintf("%q %s (sharded, %d elements in total)", t.Name, t.Type, t.Total)
+func (info tensorInfo) String() string {
+	if info.IsPart {
+		return fmt.Sprintf("%q %s (sharded, %d elements in total)", info.Name, info.Type, info.Total)
 	}
 
 	local := ""
-	if t.Local {
+	if info.Local {
 		local = ", local"
 	}
-	return fmt.Sprintf("%q %s%v (%d bytes%s)", t.Name, t.Type, t.Shape, t.Bytes, local)
+	return fmt.Sprintf("%q %s%v (%d bytes%s)", info.Name, info.Type, info.Shape, info.Bytes, local)
 }
 
-// equal reports whether t and other describe the same contents.
-func (t tensorInfo) equal(other tensorInfo) bool {
-	return t.Checksum == other.Checksum && t.Bytes == other.Bytes && t.String() == other.String()
+// equal reports whether info and other describe the same contents.
+func (info tensorInfo) equal(other tensorInfo) bool {
+	return info.Checksum == other.Checksum && info.Bytes == other.Bytes && info.String() == other.String()
 }
 
 // view returns a tensor without memory.
-func (t tensorInfo) view() Tensor {
-	return Tensor{Name: t.Name, Type: t.Type, Shape: t.Shape, Local: t.Local}
+func (info tensorInfo) view() Tensor {
+	return Tensor{Name: info.Name, Type: info.Type, Shape: info.Shape, Local: info.Local}
 }
 
 func (j *Job) newManifest(tensors []Tensor) manifest {
