@@ -33,8 +33,8 @@ import (
 // WaitCheckpoint and Close report that as an error, unless the job has since begun another checkpoint or has returned
 // ErrRanksChanged. Write the last checkpoint of a job with Checkpoint, which starts over after such a failure.
 //
-// StartCheckpoint waits for the write, as Checkpoint does, in two cases: after [ErrStopped], and if the state has
-// parts but the ranks do not share the directory.
+// StartCheckpoint waits for the write, as Checkpoint does, after [ErrStopped], and if the state has parts but the ranks
+// do not share the directory. A rank that cannot allocate the copy logs a warning, and waits for its own part of the write.
 func (j *Job) StartCheckpoint(ctx context.Context, state State) error {
 	c := &checkpointCall{job: j, state: state, inBackground: !j.stopped && !j.isolated}
 	return c.run(ctx, "StartCheckpoint")
@@ -48,7 +48,7 @@ func (j *Job) WaitCheckpoint(ctx context.Context) error {
 	case j.early != nil: // the other ranks are already past this call
 		return nil
 	case j.isolated:
-		return j.takeBackgroundError()
+		return j.takeBackgroundError(true)
 	}
 
 	var writeErr error
@@ -68,6 +68,9 @@ func (j *Job) WaitCheckpoint(ctx context.Context) error {
 // stable storage, or -1 if there is none. A checkpoint that [Job.Resume] has loaded does not count. DurableStep neither
 // blocks nor communicates. The ranks learn of the end of a write in their calls of the job, such as [Job.Next], so the
 // result changes only there.
+//
+// After a failure, some ranks may learn of it one call later than others, so do not let the result decide whether to make a
+// collective call. The result does not go back if Next rejects the checkpoint, which ends the job; see [Job.Checkpoint].
 func (j *Job) DurableStep() int { return int(j.history.durableSteps) - 1 }
 
 // noteDurable records that the checkpoint of the given transaction and step is durable.
@@ -87,6 +90,13 @@ type backgroundWrite struct {
 
 	done chan struct{}
 	err  error // belongs to the goroutine until done is closed
+}
+
+// endedWrite returns the record of a write in which this rank has no part. It has neither a transaction nor a step.
+func endedWrite(err error) *backgroundWrite {
+	b := &backgroundWrite{step: -1, done: make(chan struct{}), err: err}
+	close(b.done)
+	return b
 }
 
 // startBackground follows the transaction of StartCheckpoint on all ranks. w is this rank's part, or nil.
@@ -149,7 +159,7 @@ func (j *Job) settleBackground(ctx context.Context) (writeErr, err error) {
 
 	b := j.background
 	if b == nil {
-		b = &backgroundWrite{step: -1} // this rank has joined since
+		b = endedWrite(nil) // this rank has joined since
 	}
 	isKnown := b.transaction > 0 && j.history.durableIn >= b.transaction
 
@@ -161,25 +171,35 @@ func (j *Job) settleBackground(ctx context.Context) (writeErr, err error) {
 		b.err = writeErr // see takeBackgroundError
 		return writeErr, nil
 	case !published:
-		return j.describeUnpublished(), nil
+		return j.describeUnpublished(b.step), nil
 	}
 
 	j.history.noteDurable(b.transaction, b.step)
 	return nil, nil
 }
 
-// describeUnpublished returns the error for a checkpoint that has not appeared although no write has failed.
-func (j *Job) describeUnpublished() error {
+// describeUnpublished returns the error for a checkpoint that has not appeared although no write has failed. step is
+// negative if this rank does not know it.
+func (j *Job) describeUnpublished(step int) error {
 	cause := errWriterLost
 	if j.history.sharded {
 		cause = errPartsMissing
 	}
-	return fmt.Errorf("ddp: step %d: the checkpoint that the job has begun last is incomplete: %w", j.step, cause)
+	if step < 0 {
+		return fmt.Errorf("ddp: the checkpoint that the job began before this rank joined is incomplete: %w", cause)
+	}
+	return fmt.Errorf("ddp: the checkpoint of step %d is incomplete: %w", step, cause)
+}
+
+// awaitsPublication reports whether there is a write in the background that the history does not show as durable.
+func (j *Job) awaitsPublication() bool {
+	return j.background != nil && j.history.durableIn < j.background.transaction
 }
 
 // takeBackgroundError is settleBackground for a rank that cannot ask the others. It waits for this rank's part of the
-// write, and returns the failure that this rank knows of.
-func (j *Job) takeBackgroundError() error {
+// write, and returns the failure that this rank knows of. If needsProof is set, it also returns an error unless this
+// rank knows that the checkpoint is durable.
+func (j *Job) takeBackgroundError(needsProof bool) error {
 	b := j.background
 	if b == nil {
 		return nil
@@ -187,15 +207,20 @@ func (j *Job) takeBackgroundError() error {
 
 	b.join()
 	j.noticePublication()
+	isInDoubt := needsProof && j.awaitsPublication()
 	j.background = nil
+
+	if b.err == nil && isInDoubt {
+		return fmt.Errorf("ddp: the checkpoint of step %d may be incomplete, because this rank has lost contact with its "+
+			"writers; look for it in %s", b.step, j.checkpoints.dir)
+	}
 	return b.err
 }
 
-// abandonBackground forgets a write whose ranks have changed. Its goroutine must have ended. Resume finds the
-// checkpoint if it is complete, so only a failure remains to be reported.
-func (j *Job) abandonBackground() {
+// forgetUnfailedWrite drops the record of the write in the background, unless it has a failure that a call must still
+// return. Its goroutine must have ended.
+func (j *Job) forgetUnfailedWrite() {
 	if j.background != nil && j.background.err == nil {
 		j.background = nil
 	}
-	j.snapshot.free()
 }

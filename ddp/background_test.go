@@ -289,6 +289,11 @@ func TestWriterFinishesBeforeItLeaves(t *testing.T) {
 
 // The rank has joined after the write has failed. It must not be the only one that carries on.
 func TestJoiningRankGetsFailureOfWrite(t *testing.T) {
+	testJoiningRankGetsFailure(t, func(ctx context.Context, j *Job) error { return j.WaitCheckpoint(ctx) })
+	testJoiningRankGetsFailure(t, func(_ context.Context, j *Job) error { return j.Close() })
+}
+
+func testJoiningRankGetsFailure(t *testing.T, call func(context.Context, *Job) error) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := testenv.TempDir(t)
 		cluster := newVirtualCluster(t, Config{})
@@ -297,7 +302,7 @@ func TestJoiningRankGetsFailureOfWrite(t *testing.T) {
 				compute()
 				c.takeSteps(ctx, 1)
 			}
-			assert.ErrorContains(t, c.WaitCheckpoint(ctx), syscall.ENOSPC.Error())
+			assert.ErrorContains(t, call(ctx, c.Job), syscall.ENOSPC.Error())
 		}
 
 		cluster.run(1, func(ctx context.Context, j *Job) {
@@ -312,6 +317,67 @@ func TestJoiningRankGetsFailureOfWrite(t *testing.T) {
 				finish(ctx, c)
 			})
 			finish(ctx, c)
+		})
+	})
+}
+
+// One rank comes to Close much later than the others, as a leader does that exports the model.
+func TestRanksCloseFarApart(t *testing.T) {
+	for _, disk := range []func() error{slowDisk, func() error { return nil }} {
+		for late := range 2 {
+			forBothLayouts(t, func(t *testing.T, dir string, sharded bool, writer int) {
+				newCluster(t, Config{NoSignals: true}, allreducetest.Timeout(time.Hour)).run(3, func(ctx context.Context, j *Job) {
+					c := resumeCounting(ctx, t, j, dir, sharded)
+					c.takeSteps(ctx, 1)
+					if j.Rank() == writer {
+						beforeWrites(j, disk)
+					}
+					require.NoError(t, j.StartCheckpoint(ctx, c.state))
+
+					if j.Rank() == late {
+						<-time.After(closeTimeout + time.Second)
+					}
+					assert.NoError(t, j.Close())
+					assert.Equal(t, 1, savedStep(t, dir))
+				})
+			})
+		}
+	}
+}
+
+func TestWriterClosesWhileOthersContinue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := testenv.TempDir(t)
+		newCluster(t, Config{NoSignals: true}, allreducetest.Timeout(time.Hour)).run(2, func(ctx context.Context, j *Job) {
+			c := resumeCounting(ctx, t, j, dir, false)
+			c.takeSteps(ctx, 1)
+			isWriter := j.IsLeader()
+			beforeWrites(j, slowDisk)
+			require.NoError(t, j.StartCheckpoint(ctx, c.state))
+
+			if !isWriter {
+				c.takeSteps(ctx, 1)
+				assert.NoError(t, j.WaitCheckpoint(ctx))
+				assert.Equal(t, 1, j.DurableStep())
+			}
+		})
+	})
+}
+
+// A mismatch ends the job, so the rank cannot recover and ask the writer.
+func TestCloseReportsCheckpointInDoubt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := testenv.TempDir(t)
+		newVirtualCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+			c := resumeCounting(ctx, t, j, dir, false)
+			require.NoError(t, j.StartCheckpoint(ctx, c.state))
+			compute()
+
+			if j.IsLeader() {
+				j.group.Abort(allreduce.ErrMismatch)
+				return
+			}
+			assert.ErrorContains(t, j.Close(), "the checkpoint of step 0 may be incomplete")
 		})
 	})
 }

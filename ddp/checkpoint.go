@@ -3,9 +3,6 @@ package ddp
 import (
 	"context"
 	"errors"
-	"slices"
-
-	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 // checkpoints is what a job knows about its checkpoints.
@@ -102,25 +99,17 @@ func (c *checkpointCall) run(ctx context.Context, method string) error {
 // runAlone is run for a job that can no longer communicate.
 func (c *checkpointCall) runAlone() error {
 	j := c.job
-	earlier := j.takeBackgroundError()
+	earlier := j.takeBackgroundError(false) // this checkpoint replaces a lost one
 	err := j.saveAlone(func() (err error) {
 		if c.contents, err = readContents(c.state); err != nil {
 			return err
 		}
 		return c.writeWhole()
 	})
-	return joinErrors(err, earlier)
-}
-
-// joinErrors is errors.Join, except that it does not wrap a single error.
-func joinErrors(a, b error) error {
-	switch {
-	case a == nil:
-		return b
-	case b == nil:
-		return a
+	if err == nil {
+		j.history.noteDurable(j.commits, j.step)
 	}
-	return errors.Join(a, b)
+	return joinErrors(err, earlier)
 }
 
 func (c *checkpointCall) kind() call {
@@ -175,10 +164,7 @@ func (c *checkpointCall) captureWholeTensors() error {
 // newAttempt returns the writeAttempt of the call.
 func (c *checkpointCall) newAttempt() writeAttempt {
 	j := c.job
-	write := j.onSenior(c.writeWhole)
-	if j.history.sharded {
-		write = func(ctx context.Context) (writeErr, err error) { return c.writeParts(ctx, j.senior()) }
-	}
+	writeWhole := j.onSenior(c.writeWhole)
 
 	return func(ctx context.Context) (writeErr, err error) {
 		if c.earlier, err = j.settleBackground(ctx); err != nil {
@@ -190,7 +176,10 @@ func (c *checkpointCall) newAttempt() writeAttempt {
 		}
 
 		c.finished = !c.inBackground
-		return write(ctx)
+		if j.history.sharded {
+			return c.writeParts(ctx, j.senior())
+		}
+		return writeWhole(ctx)
 	}
 }
 
@@ -252,12 +241,10 @@ func (c *checkpointCall) complete() {
 		j.history.noteDurable(j.commits, j.step)
 		return
 	}
-	j.startBackground(c.pending)
-}
 
-// anyRankSays reports whether own is true on any rank of g.
-func anyRankSays(ctx context.Context, g *allreduce.Group, own bool) (bool, error) {
-	answers := make([]bool, g.Size())
-	err := allreduce.AllGather(ctx, g, answers, []bool{own})
-	return slices.Contains(answers, true), err
+	j.startBackground(c.pending)
+	if cause := c.contents.notCopied; cause != nil {
+		j.logger().Warn("StartCheckpoint waits for the write, because it cannot allocate a copy of the state", "cause", cause)
+		j.background.join()
+	}
 }

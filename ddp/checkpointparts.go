@@ -129,7 +129,7 @@ func (j *Job) writeOwnFiles(ctx context.Context, w *checkpointWrite) (writeErr, 
 
 	published, writeErr, err := j.concludeWrite(ctx, w, writeErr, false)
 	if writeErr == nil && err == nil && !published {
-		return j.describeUnpublished(), nil
+		return j.describeUnpublished(j.step), nil
 	}
 	return writeErr, err
 }

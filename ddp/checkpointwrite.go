@@ -166,12 +166,11 @@ func (j *Job) concludeWrite(ctx context.Context, w *checkpointWrite, own error, 
 	}
 
 	// No rank is writing any longer. A network file system may have hidden the last files from each other's writers.
-	if writeErr == nil && w.leadsDirectory() {
-		if err := w.publish(); err != nil {
-			w.logger.Warn("cannot publish a checkpoint", "cause", err)
-		}
-	}
+	var publishErr error
 	if w.leadsDirectory() {
+		if writeErr == nil {
+			publishErr = j.write(w.publish)
+		}
 		w.dir.discardPartial(w.id)
 	}
 	if writeErr != nil {
@@ -179,5 +178,9 @@ func (j *Job) concludeWrite(ctx context.Context, w *checkpointWrite, own error, 
 	}
 
 	published, err = anyRankSays(ctx, j.group, isKnown || w.isPublished())
-	return published, nil, err
+	if published || err != nil {
+		return published, nil, err
+	}
+	writeErr, err = shareFailure(ctx, j.group, publishErr)
+	return false, writeErr, err
 }

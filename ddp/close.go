@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os/signal"
-	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 // closeTimeout limits the wait in Close. It is longer than the default time to detect a failed rank, so that
@@ -26,8 +24,9 @@ const closeTimeout = 25 * time.Second
 // Ranks that close together at the same step compare the state of their latest [Job.Next], and return
 // [ErrDiverged] if it differs. They skip this if Config.CheckEvery is negative or State.Tensors fails.
 //
-// Close waits for the write of a [Job.StartCheckpoint], without a limit, and returns its error unless another call has
-// done so. Only ranks that close together learn of each other's failed writes.
+// If the checkpoint of a [Job.StartCheckpoint] is not known to be durable, Close waits for its write and for the other
+// ranks without that limit. It returns the error of the write, unless another call has done so. A rank that closes
+// while the others continue, or that has left the job, gets only the failures that it knows of.
 //
 // Close returns [ErrRanksChanged] again if the program has not called [Job.Resume] since it got that error.
 func (j *Job) Close() error {
@@ -35,8 +34,9 @@ func (j *Job) Close() error {
 	defer signal.Stop(j.leave.signals)
 	defer j.snapshot.free()
 
+	wasMember := j.err == nil
 	err := j.close()
-	return joinErrors(err, j.takeBackgroundError())
+	return joinErrors(err, j.takeBackgroundError(wasMember))
 }
 
 // close is Close except for the result of a write in the background.
@@ -50,11 +50,17 @@ func (j *Job) close() error {
 	}
 	j.state = nil
 
-	var waitsForWrite atomic.Bool
-	ctx, cancel := runclock.WithLimit(context.Background(), closeTimeout, context.DeadlineExceeded, waitsForWrite.Load)
+	// With a limit, the ranks that come first could leave without learning how the write has ended, or without telling
+	// the others. The status of the exchange reports a publication, so this rank's part must have ended before it.
+	j.background.join()
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
+	if j.awaitsPublication() {
+		ctx = context.Background()
+	}
+
 	wasLeader := j.leader
-	divergence := j.finalExchange(ctx, sums, &waitsForWrite)
+	divergence := j.finalExchange(ctx, sums)
 	if j.leader && !wasLeader {
 		j.logger().Warn("the leader has failed after the job's last call, so results that it wrote alone may be missing; " +
 			"write them in Job.Save")
@@ -64,7 +70,8 @@ func (j *Job) close() error {
 	if j.err != nil {  // fail or an earlier Close has closed the group
 		return nil
 	}
-	ctx = j.departureContext(ctx)
+	ctx, cancel = context.WithTimeout(j.departureContext(context.Background()), closeTimeout)
+	defer cancel()
 	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
 
 	if j.whole == nil { // a spare that has not joined
@@ -100,16 +107,14 @@ func (j *Job) departureContext(ctx context.Context) context.Context {
 
 // finalExchange takes part in one more exchange of statuses, which tells the other ranks that this one is
 // closing. If a rank fails meanwhile, it recovers and repeats the exchange. It returns an error only if the
-// final states differ. It sets waitsForWrite, which pauses the limit of ctx, while it waits for a checkpoint.
-func (j *Job) finalExchange(ctx context.Context, sums stateChecksum, waitsForWrite *atomic.Bool) (divergence error) {
+// final states differ.
+func (j *Job) finalExchange(ctx context.Context, sums stateChecksum) (divergence error) {
 	// A failed recovery ends the loop by setting j.err. A joining rank has nothing that the others could need.
 	for j.usable() == nil && !j.Joining() {
 		err := j.gather(ctx, status{call: callClose, leave: j.leave.pending(), checked: sums.valid, checksum: sums.total})
 		if err == nil {
 			divergence = cmp.Or(divergence, j.compareFinalStates(ctx, sums.tensors))
-			waitsForWrite.Store(true)
 			err = j.settleFinalWrite(ctx)
-			waitsForWrite.Store(false)
 		}
 		if err == nil {
 			err = j.dismissJoiners(ctx)
@@ -123,15 +128,16 @@ func (j *Job) finalExchange(ctx context.Context, sums stateChecksum, waitsForWri
 }
 
 // settleFinalWrite leaves the result of a write in the background for takeBackgroundError, if all ranks are closing.
-// Otherwise the ranks that continue will return it.
+// Otherwise the ranks that continue find out whether the checkpoint appears.
 func (j *Job) settleFinalWrite(ctx context.Context) error {
 	if !j.allRanks(func(s status) bool { return s.call == callClose }) {
+		j.forgetUnfailedWrite()
 		return nil
 	}
 
 	writeErr, err := j.settleBackground(ctx)
-	if writeErr != nil && j.background != nil {
-		j.background.err = writeErr
+	if writeErr != nil {
+		j.background = endedWrite(writeErr)
 	}
 	return err
 }

@@ -58,7 +58,8 @@ func (j *Job) noteLosses(g *allreduce.Group) {
 // regroup settles the ranks, unless the latest transaction has done so, and prepares the job for another Resume. It
 // returns ErrRanksChanged if that succeeds.
 func (j *Job) regroup(ctx context.Context) error {
-	// A rank that has failed may have finished its file. Resume then finds the checkpoint that this rank completes.
+	// startOver frees the snapshot. Waiting before the ranks settle also lets Resume find a checkpoint that this rank
+	// completes, if the failed rank had finished its file.
 	if err := j.background.wait(ctx); err != nil {
 		return j.fail(err)
 	}
@@ -117,7 +118,8 @@ func (j *Job) startOver() {
 	j.state = nil
 	j.views = nil
 	j.checkpoints = checkpoints{}
-	j.abandonBackground()
+	j.forgetUnfailedWrite() // Resume finds that checkpoint if it is complete
+	j.snapshot.free()
 
 	j.step = 0
 	j.startedAt = 0

@@ -1,7 +1,6 @@
 package ddp
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/mempool"
@@ -16,6 +15,8 @@ type contents struct {
 
 	// lacksWholeTensors is set for a snapshot of only the parts. The other tensors still refer to the program's arrays.
 	lacksWholeTensors bool
+	// notCopied is the reason why a snapshot has got no memory. All its tensors then refer to the program's arrays.
+	notCopied error
 }
 
 // readContents returns the contents of state without copying them.
@@ -59,7 +60,7 @@ func (b *snapshotBuffer) take(tensors []Tensor, whole bool) (*contents, error) {
 	}
 	room, err := b.reserve(size)
 	if err != nil {
-		return nil, fmt.Errorf("copy the state for StartCheckpoint: %w; use Checkpoint, which needs no copy", err)
+		return withoutCopy(tensors, err)
 	}
 
 	var copier copier
@@ -80,6 +81,16 @@ func (b *snapshotBuffer) take(tensors []Tensor, whole bool) (*contents, error) {
 			return nil, err
 		}
 	}
+	return c, nil
+}
+
+func withoutCopy(tensors []Tensor, cause error) (*contents, error) {
+	c, err := readContents(Tensors(tensors))
+	if err != nil {
+		return nil, err
+	}
+
+	c.notCopied = cause
 	return c, nil
 }
 
