@@ -1,9 +1,11 @@
 package harness
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -40,6 +42,25 @@ func TestForeignRankIsNoticed(t *testing.T) {
 
 	waitFor(t, j.Ranks[0], WrongResult)
 	waitFor(t, j.Ranks[0], GaveUp)
+}
+
+// TestCommandsDoNotBlockInKernel checks that a worker cannot wait for a command in a system call; see pollableStdin.
+func TestCommandsDoNotBlockInKernel(t *testing.T) {
+	j := localJob(t, Plan{Steps: Endless, Pause: time.Millisecond}, 2)
+	require.NoError(t, j.StartAll())
+	worker := j.Ranks[0]
+	waitFor(t, worker, Stepped)
+
+	info, err := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/0", worker.PID()))
+	require.NoError(t, err)
+	var position, flags int
+	_, err = fmt.Sscanf(string(info), "pos: %d\nflags: %o", &position, &flags)
+	require.NoError(t, err)
+	assert.NotZero(t, flags&syscall.O_NONBLOCK, "stdin is blocking")
+
+	// The worker must still wait for commands, instead of giving up when there is none.
+	j.Stop()
+	RequireSuccess(t, j.Ranks...)
 }
 
 // TestEventsOfRecovery follows a job through the loss and the replacement of a rank.

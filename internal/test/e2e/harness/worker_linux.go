@@ -42,9 +42,28 @@ func Main[P any](parent func() int, workload func(context.Context, *Worker, P) e
 		return w.finish(fmt.Errorf("%s: %w", planVariable, err))
 	}
 
+	var err error
+	w.stdin, err = pollableStdin()
+	if err != nil {
+		return w.finish(err)
+	}
+
 	w.command.Store(&command{})
 	go w.readCommands()
 	return w.finish(workload(context.Background(), w, plan))
+}
+
+// pollableStdin returns the standard input as a file whose reads wait in the runtime's poller.
+//
+// A read of os.Stdin would wait in the kernel, which can freeze a worker that is starting. When Go 1.26 or 1.27 stops the
+// world, as for package leak or a garbage collection, it may miss a goroutine that is just entering a system call. It then
+// waits until that call returns, or until the runtime's monitor thread notices the call. In a process that has no timers
+// yet, that thread takes one or two minutes. Meanwhile, the other ranks wait in Join for a rank that has not called it.
+func pollableStdin() (*os.File, error) {
+	if err := syscall.SetNonblock(syscall.Stdin, true); err != nil {
+		return nil, fmt.Errorf("make stdin nonblocking: %w", err)
+	}
+	return os.NewFile(uintptr(syscall.Stdin), "stdin"), nil
 }
 
 // home is the home directory of all ranks, which keeps their user key and dumps out of the real one. This
@@ -65,6 +84,7 @@ func runParent(parent func() int) int {
 
 // A Worker is a rank process's connection to the test that started it.
 type Worker struct {
+	stdin   *os.File                // kept here, because collecting it would close descriptor 0
 	command atomic.Pointer[command] // the latest one
 	resumed chan struct{}           // receives a value for each Rank.Resume
 }
@@ -85,7 +105,7 @@ type command struct {
 }
 
 func (w *Worker) readCommands() {
-	input := json.NewDecoder(os.Stdin)
+	input := json.NewDecoder(w.stdin)
 	for {
 		var c command
 		if err := input.Decode(&c); err != nil {
