@@ -165,7 +165,10 @@ func (s *suite) run(ctx context.Context, bed *testbed, c combination) ([]result,
 	p := plan{
 		Combination: dimensions.format(c),
 		Seed:        s.seed,
-		StatusLimit: *hangLimit / 3, // expires first, so that the error has the report
+
+		// These expire before the job counts as hung, so that the error has the missing ranks or the report.
+		JoinTimeout: *hangLimit * 3 / 4,
+		StatusLimit: *hangLimit / 3,
 	}
 	if scenario.shortTimeout {
 		p.Timeout = *opTimeout

@@ -353,30 +353,59 @@ func (j *job) checkWarnings(s *scenario) error {
 	return nil
 }
 
-// explain returns err with a timeline of each process, and with the process's output other than events. The
-// timelines show whether the job was stuck or only slow.
+// explain returns err with the timeline and the error of each process. The timelines show whether the job was stuck or
+// only slow. The other output of the processes comes last, because it may hold long stacks, and a log may be cut short.
 func (j *job) explain(err error) error {
-	var text strings.Builder
+	var summary, output strings.Builder
 	for _, r := range j.ranks {
-		var points []string
-		for _, e := range r.Events(harness.Reported) {
-			m := decode(e)
-			points = append(points, fmt.Sprintf("%q at %.1f s", cmp.Or(m.Reached, m.Awaits), e.Time.Sub(j.started).Seconds()))
-		}
-		fmt.Fprintf(&text, "\nprocess %d on %s: %s", r.Number, r.Host.Name, strings.Join(points, ", "))
+		name := fmt.Sprintf("process %d on %s", r.Number, r.Host.Name)
+		events, others := splitOutput(r)
 
-		lines, _ := r.Lines()
-		for _, line := range lines {
-			e, isEvent := harness.ParseEvent(line)
-			if !isEvent {
-				text.WriteString("\n    " + line)
-			} else if e.Kind == harness.GaveUp || e.Kind == harness.Evicted {
-				text.WriteString("\n    " + e.Text)
+		fmt.Fprintf(&summary, "\n%s: %s", name, j.timeline(events))
+		for _, e := range events {
+			if e.Kind == harness.GaveUp || e.Kind == harness.Evicted {
+				summary.WriteString("\n    " + e.Text)
 			}
+		}
+
+		if len(others) > 0 {
+			fmt.Fprintf(&output, "\noutput of %s:\n    %s", name, strings.Join(others, "\n    "))
 		}
 	}
 
-	return fmt.Errorf("%w%s", err, &text)
+	return fmt.Errorf("%w%s%s", err, &summary, &output)
+}
+
+// splitOutput returns the events that r has emitted, and the other lines of its output.
+func splitOutput(r *harness.Rank) (events []harness.Event, others []string) {
+	lines, _ := r.Lines()
+	for _, line := range lines {
+		if e, isEvent := harness.ParseEvent(line); isEvent {
+			events = append(events, e)
+		} else {
+			others = append(others, line)
+		}
+	}
+	return events, others
+}
+
+// timeline says when a process has called Join, reached or awaited each point, and ended.
+func (j *job) timeline(events []harness.Event) string {
+	var steps []string
+	for _, e := range events {
+		if e.Kind == harness.Joined {
+			continue // the rank reports a point of the same name
+		}
+
+		m := decode(e)
+		step := cmp.Or(string(m.Reached), string(m.Awaits), string(e.Kind))
+		steps = append(steps, fmt.Sprintf("%q at %.1f s", step, e.Time.Sub(j.started).Seconds()))
+	}
+
+	if len(steps) == 0 {
+		return "has not called Join"
+	}
+	return strings.Join(steps, ", ")
 }
 
 // results returns the results in the order of the group's ranks.

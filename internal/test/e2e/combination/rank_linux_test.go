@@ -42,6 +42,7 @@ const (
 type plan struct {
 	Combination string
 	Timeout     time.Duration // OpTimeout and WarnAfter; 0 for the defaults
+	JoinTimeout time.Duration
 	StatusLimit time.Duration // the time that queryStatus allows for replies and for a wait to show
 	Seed        uint64
 }
@@ -190,6 +191,7 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 // join sets r.world, and r.g unless this is the extra rank.
 func (r *rank) join(ctx context.Context) error {
 	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.plan.Timeout, WarnAfter: r.plan.Timeout}
+	config.JoinTimeout = r.plan.JoinTimeout
 	config.Label = labelPrefix + os.Getenv("RINGO_RANK")
 	config.ProgramVersion = "1"
 	config.Tuning.Algorithm = r.algorithm
