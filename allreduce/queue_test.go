@@ -11,7 +11,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -79,9 +78,6 @@ func TestWaitHonorsItsOwnContext(t *testing.T) {
 
 // The handles come in batches, so most calls allocate nothing.
 func TestStartRarelyAllocates(t *testing.T) {
-	if testenv.Race {
-		t.Skip("the race detector makes sync.Pool drop values")
-	}
 	requireNoErrors(t, runGroup(t, 1, using(inprocDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		allocated, err := allreduce.Alloc[float32](g, 1)
 		if err != nil {
