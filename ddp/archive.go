@@ -45,6 +45,9 @@ type storedPart struct {
 
 func entryName(i int) string { return "tensors/" + strconv.Itoa(i) }
 
+// partFilePattern matches the results of partFileName.
+const partFilePattern = "parts-*.bin"
+
 func partFileName(rank int) string { return fmt.Sprintf("parts-%d.bin", rank) }
 
 // entryBytes returns the size of the tensor's entry in the archive.

@@ -3,6 +3,7 @@ package ddp
 import (
 	"context"
 	"errors"
+	"fmt"
 )
 
 // checkpoints is what a job knows about its checkpoints.
@@ -93,13 +94,26 @@ func (c *checkpointCall) run(ctx context.Context, method string) error {
 		j.checkpoints.latest = saved
 		c.complete()
 	}
-	return joinErrors(writeErr, c.earlier)
+	return c.result(writeErr)
+}
+
+// result adds the failure of the earlier write, if any, to that of this call.
+func (c *checkpointCall) result(writeErr error) error {
+	if writeErr != nil || c.earlier == nil {
+		return joinErrors(writeErr, c.earlier)
+	}
+
+	progress := "has been written"
+	if c.job.background != nil {
+		progress = "is being written"
+	}
+	return fmt.Errorf("%w; that was an earlier checkpoint, and the one of step %d %s", c.earlier, c.job.step, progress)
 }
 
 // runAlone is run for a job that can no longer communicate.
 func (c *checkpointCall) runAlone() error {
 	j := c.job
-	earlier := j.takeBackgroundError(false) // this checkpoint replaces a lost one
+	c.earlier = j.takeBackgroundError(false) // this checkpoint replaces a lost one
 	err := j.saveAlone(func() (err error) {
 		if c.contents, err = readContents(c.state); err != nil {
 			return err
@@ -109,7 +123,7 @@ func (c *checkpointCall) runAlone() error {
 	if err == nil {
 		j.history.noteDurable(j.commits, j.step)
 	}
-	return joinErrors(err, earlier)
+	return c.result(err)
 }
 
 func (c *checkpointCall) kind() call {

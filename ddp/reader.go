@@ -59,7 +59,7 @@ func findCheckpoint(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if !info.IsDir() || exists(filepath.Join(path, archiveName)) {
+	if !info.IsDir() || isShardedCheckpoint(path) {
 		return path, nil
 	}
 
@@ -72,6 +72,13 @@ func findCheckpoint(path string) (string, error) {
 		return "", fmt.Errorf("%s has no complete checkpoint: %w", path, fs.ErrNotExist)
 	}
 	return dir.path(latest), nil
+}
+
+// isShardedCheckpoint reports whether dir is itself a checkpoint, whatever its name. A job's directory may have an archive
+// of the user's with the same name, but no files of parts.
+func isShardedCheckpoint(dir string) bool {
+	parts, _ := fs.Glob(os.DirFS(dir), partFilePattern) // the pattern is valid
+	return len(parts) > 0 && exists(filepath.Join(dir, archiveName))
 }
 
 func openWithParts(path string) (*CheckpointReader, error) {

@@ -139,6 +139,25 @@ func TestArchiveWithoutItsDirectory(t *testing.T) {
 	assert.ErrorContains(t, err, "open or copy that whole directory")
 }
 
+// OpenCheckpoint takes such a path, so a user may well pass it to Resume.
+func TestResumeFromCopy(t *testing.T) {
+	best := filepath.Join(testenv.TempDir(t), "best")
+	require.NoError(t, os.CopyFS(best, os.DirFS(latestCheckpoint(t, saveTable(t, 3)))))
+	resume := func(dir string, check func(*Job, error)) {
+		newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+			check(j, j.Resume(ctx, dir, Tensors{counter(0), table(j, 12, 4), counter(0)}))
+		})
+	}
+	resume(best, func(_ *Job, err error) { assert.ErrorContains(t, err, "under the name checkpoint-0-0.sharded") })
+
+	dir := testenv.TempDir(t)
+	require.NoError(t, os.Rename(best, filepath.Join(dir, "checkpoint-0-0.sharded")))
+	resume(dir, func(j *Job, err error) {
+		assert.NoError(t, err)
+		assert.Equal(t, 1, j.Step())
+	})
+}
+
 func TestIndexCannotNameOtherFiles(t *testing.T) {
 	dir := testenv.TempDir(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "secret"), []byte("abc"), 0o600))

@@ -110,6 +110,12 @@ type earlyNext struct{ err error }
 // It returns that checkpoint, which the caller must release, or nil if there is none.
 func (j *Job) loadLatest(state State) (*CheckpointReader, error) {
 	dir := j.checkpoints.dir
+	if isShardedCheckpoint(string(dir)) {
+		return nil, fmt.Errorf("%w: rank %d cannot resume from %s, which is one checkpoint and not the directory of a job; "+
+			"to resume from it, copy it into a new directory under the name %s", allreduce.ErrInvalid, j.launchRank, dir,
+			checkpointID{}.name(shardedName))
+	}
+
 	latest, found, err := dir.latest()
 	if err != nil {
 		return nil, fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
