@@ -37,8 +37,8 @@ type checkpoints struct {
 // checkpoint-FENCE-STEP.zip, or as the directory checkpoint-FENCE-STEP.sharded if several ranks have written it.
 // The latest checkpoint is the one with the highest [allreduce.Group.Fence], and then the highest step.
 //
-// Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, so the
-// directory needs room for three. Before it writes, it deletes what killed writers have left behind.
+// Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, so the directory needs room
+// for three. Before it writes, it deletes what killed writers have left behind.
 //
 // If a job that started later has written to the directory, its checkpoints have a higher fencing number, so
 // Resume would never choose a checkpoint of this job. Checkpoint then writes nothing, and all ranks leave the

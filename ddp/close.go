@@ -32,11 +32,12 @@ const closeTimeout = 25 * time.Second
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
-	defer j.snapshot.free()
 
 	wasMember := j.err == nil
 	err := j.close()
-	return joinErrors(err, j.takeBackgroundError(wasMember))
+	writeErr := j.takeBackgroundError(wasMember)
+	j.snapshot.free()
+	return joinErrors(err, writeErr)
 }
 
 // close is Close except for the result of a write in the background.

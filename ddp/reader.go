@@ -33,14 +33,23 @@ type CheckpointReader struct {
 // newer ones, the reader keeps working, except on a file system that does not keep open files, such as NFS between
 // hosts. Its methods then return errors, and you can open the latest checkpoint again.
 func OpenCheckpoint(path string) (*CheckpointReader, error) {
-	var failed string
+	// A running job may rename or delete a checkpoint while it is being opened, and write another with the same name. An
+	// error therefore counts only if the next search finds the very same file.
+	var failed fs.FileInfo
 	var failure error
 	for {
 		found, err := findCheckpoint(path)
 		if err != nil {
 			return nil, fmt.Errorf("ddp: open a checkpoint: %w", err)
 		}
-		if found == failed { // the cause is not that a job has just deleted or renamed it
+
+		info, err := os.Lstat(found)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			continue
+		case err != nil:
+			return nil, fmt.Errorf("ddp: open a checkpoint: %w", err)
+		case failed != nil && isUnchanged(failed, info):
 			return nil, fmt.Errorf("ddp: open %s: %w", found, failure)
 		}
 
@@ -48,9 +57,15 @@ func OpenCheckpoint(path string) (*CheckpointReader, error) {
 		if err == nil {
 			return r, nil
 		}
-		failed = found
+		failed = info
 		failure = err
 	}
+}
+
+// isUnchanged reports whether before and after describe one file under one name. A file system may give a new file the
+// identity of a deleted one, so it also compares the times.
+func isUnchanged(before, after fs.FileInfo) bool {
+	return os.SameFile(before, after) && before.Name() == after.Name() && before.ModTime().Equal(after.ModTime())
 }
 
 // findCheckpoint returns the path of the checkpoint that the argument of OpenCheckpoint stands for.
