@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -177,20 +179,14 @@ func TestIndexCannotNameOtherFiles(t *testing.T) {
 func TestReadWhileJobRuns(t *testing.T) {
 	dir := testenv.TempDir(t)
 	var first *CheckpointReader
-	ended := make(chan struct{})
-	seen := make(chan []int)
-	go func() {
-		var steps []int
-		for {
-			select {
-			case <-ended:
-				seen <- steps
-				return
-			default:
-				steps = append(steps, savedStep(t, dir))
-			}
+	var hasEnded atomic.Bool
+	var seen []int
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		for !hasEnded.Load() {
+			seen = append(seen, savedStep(t, dir))
 		}
-	}()
+	})
 
 	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
 		c := resumeCounting(ctx, t, j, dir, true)
@@ -208,8 +204,9 @@ func TestReadWhileJobRuns(t *testing.T) {
 			c.takeSteps(ctx, 1)
 		}
 	})
-	close(ended)
-	assert.True(t, slices.IsSorted(<-seen))
+	hasEnded.Store(true)
+	reader.Wait()
+	assert.True(t, slices.IsSorted(seen))
 
 	defer first.Close()
 	assert.NoDirExists(t, first.Path())
