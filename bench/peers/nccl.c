@@ -6,6 +6,7 @@
  *   --ranks N      run N ranks on this host. Without it, Open MPI's launcher starts a process for each rank.
  *   --one-process  run those ranks in one process and on the first GPU, instead of a process and a GPU for
  *                  each. That needs NCCL 2.30, and the variables of sharedGPUEnvironment in arbench's setting.go.
+ *   --own-hosts    make the process of each rank claim a host of its own, so that NCCL uses only its network
  *   --register     allocate the buffers with ncclMemAlloc and register them with the communicators
  */
 #include "gpu.h"
@@ -126,6 +127,12 @@ static int fork_ranks(int n) {
   exit(0);
 }
 
+static void claim_own_host(int rank) {
+  char name[32];
+  snprintf(name, sizeof name, "rank%d", rank);
+  if (setenv("NCCL_HOSTID", name, 1)) fail("setenv", strerror(errno));
+}
+
 static void load_nccl(struct peer *p) {
   enum { FIRST_TO_SHARE_GPUS = 23000 };
   static char version[64];
@@ -159,9 +166,11 @@ static void create_communicators(const struct peer *p, const char *control) {
 int main(int argc, char **argv) {
   struct peer p = {.library = "nccl", .begin = begin, .run = run, .end = end, .barrier = barrier, .combine = combine_values};
   struct options o = default_options();
+  int own_hosts = 0;
   for (int i = 1; i < argc; i++) {
     if (!strcmp(argv[i], "--register")) registered = 1;
     else if (!strcmp(argv[i], "--one-process")) p.drives_all = 1;
+    else if (!strcmp(argv[i], "--own-hosts")) own_hosts = 1;
     else if (!strcmp(argv[i], "--ranks") && i + 1 < argc) p.size = atoi(argv[++i]);
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
@@ -179,6 +188,7 @@ int main(int argc, char **argv) {
     local_rank = p.rank;
   }
   die_with_parent();
+  if (own_hosts) claim_own_host(p.rank);
 
   load_nccl(&p);
   gpu_open(&p, local_rank);

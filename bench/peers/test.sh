@@ -39,6 +39,7 @@ echo "== ranks that share a GPU and use TCP"
 versus nccl -t tcp -np 2,4 -n 3 -w 1
 measured tcp,{2,4},{ringo\,unregistered,nccl\,{default,sockets2x2,sockets4x2}},
 grep "^- TCP: .*encrypt" "$work/out"
+grep "^- shared GPU: .*favors Ringo" "$work/out"
 
 echo "== NCCL is too old or wrong, or one of its settings hangs"
 NCCL_FAKE_VERSION=22707 fails "NCCL 2.27.7: .* need NCCL 2.30" nccl -n 3 -w 1

@@ -110,8 +110,8 @@ same ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
 "arbench vs nccl" needs no MPI on one host; "make -C bench/peers nccl" builds
 its benchmark. With fewer GPUs than ranks, each library runs all its ranks in
-one process on the first GPU, which needs NCCL 2.30. With "-t tcp", both
-libraries send their GPU buffers over loopback TCP.
+one process on the first GPU, which needs NCCL 2.30. With "-t tcp", each rank is
+a process, and both libraries send their GPU buffers over loopback TCP.
 
 "--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 0.2 --latency 1ms"
 runs them in 8 network namespaces of this Linux machine, on links with that rate

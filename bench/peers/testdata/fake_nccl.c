@@ -107,6 +107,10 @@ int ncclCommInitRank(struct comm **comm, int ranks, nccl_id id, int rank) {
   if (rank == ranks - 1 && is_set("NCCL_FAKE_FAULT", "init")) return refuse("injected fault");
   if (local_ranks > 0 && !(in_group && is_set("NCCL_MULTI_RANK_GPU_ENABLE", "1"))) return refuse("ranks share a GPU");
 
+  /* The real library reports no error here, and a benchmark would take copies on the GPU for the network. */
+  int has_own_host = getenv("NCCL_HOSTID") && local_ranks == 0;
+  if (is_set("NCCL_NET", "Socket") && !has_own_host) return refuse("ranks of one host and GPU would bypass the sockets");
+
   void *library = open_library("libcuda.so.1");
   CUDA_FUNCTIONS(RESOLVE)
   shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, open(id.path, O_RDWR), 0);

@@ -12,13 +12,13 @@ import (
 type placement []workload.Location
 
 // check returns an error if the ranks are not on the given number of hosts, or if two of them share a GPU
-// although they are in different processes.
-func (p placement) check(wantHosts int, oneProcess bool) error {
+// although the host has enough of them.
+func (p placement) check(wantHosts int, mayShareGPU bool) error {
 	hosts := map[string]bool{}
 	for rank, l := range p {
 		hosts[l.Host] = true
 		firstUser := slices.Index(p, l)
-		if l.Memory != workload.HostMemory && firstUser < rank && !oneProcess {
+		if l.Memory != workload.HostMemory && firstUser < rank && !mayShareGPU {
 			return fmt.Errorf("ranks %d and %d share %v; run at most one rank per GPU", firstUser, rank, l)
 		}
 	}

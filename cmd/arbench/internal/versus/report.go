@@ -48,18 +48,28 @@ func describeEncryption() string {
 // describeSharedGPU says in which jobs the ranks shared a GPU, and what follows from that. It returns "" if
 // there are none.
 func (r *Results) describeSharedGPU() string {
-	var jobs []string
+	var local, overTCP []string
 	for _, job := range r.jobs {
-		if job[0].sharesGPU {
-			jobs = append(jobs, job[0].job.String())
+		switch j := job[0].job; {
+		case !job[0].sharesGPU:
+		case j.Transport == "tcp":
+			overTCP = append(overTCP, j.String())
+		default:
+			local = append(local, j.String())
 		}
 	}
-	if len(jobs) == 0 {
-		return ""
+
+	var sentences []string
+	if len(local) > 0 {
+		sentences = append(sentences, "each library ran all its ranks in one process on one GPU ("+strings.Join(local, "; ")+
+			"), so the results show nothing about NVLink or other links between GPUs. NCCL's blocks are limited by "+
+			"NCCL_MAX_CTAS, and one thread drives all its ranks, which adds to the time of short calls")
 	}
-	return "each library ran all its ranks in one process on one GPU (" + strings.Join(jobs, "; ") + "), so the results " +
-		"show nothing about NVLink or other links between GPUs. NCCL's blocks are limited by NCCL_MAX_CTAS, " +
-		"and one thread drives all its ranks, which adds to the time of short calls"
+	if len(overTCP) > 0 {
+		sentences = append(sentences, "the processes of the ranks took turns on a GPU ("+strings.Join(overTCP, "; ")+
+			"). That favors Ringo, because NCCL's kernels wait for each other's time slices")
+	}
+	return strings.Join(sentences, "; ")
 }
 
 // describeGPUsOverTCP says how GPU buffers travel in jobs that force TCP. It returns "" if there are none.

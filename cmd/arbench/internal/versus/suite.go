@@ -48,13 +48,19 @@ type Suite struct {
 	installed map[string][]installation // by peer
 }
 
-// SharesGPU reports whether this host has too few GPUs for its ranks of j. They then all use the first one.
+// SharesGPU reports whether this host has too few GPUs for its ranks of j.
 func (s *Suite) SharesGPU(j Job) bool { return s.GPU && s.GPUs < j.Ranks/max(len(s.Hosts), 1) }
+
+// runsInOneProcess reports whether each library runs all ranks of j in one process, on the first GPU.
+//
+// That is impossible over TCP. Ranks of NCCL that share a GPU and a host exchange their data on that GPU, despite
+// NCCL_P2P_DISABLE. They use sockets only if they claim different hosts, and that setting belongs to a process.
+func (s *Suite) runsInOneProcess(j Job) bool { return s.SharesGPU(j) && j.Transport != "tcp" }
 
 // options returns the parameters that all libraries share in j.
 func (s *Suite) options(j Job) workload.Options {
 	o := s.Options
-	o.OneProcess = s.SharesGPU(j)
+	o.OneProcess = s.runsInOneProcess(j)
 	return o
 }
 
@@ -383,9 +389,11 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 	switch {
 	case x.peer == "nccl" && len(s.Hosts) > 0:
 		s.place(&c, s.installed["openmpi"][0].launcher, in.program)
-	case x.peer == "nccl" && s.SharesGPU(j):
+	case x.peer == "nccl" && s.runsInOneProcess(j):
 		c.args = []string{in.program, "--ranks", ranks, "--one-process"}
 		c.connections = 1
+	case x.peer == "nccl" && j.Transport == "tcp":
+		c.args = []string{in.program, "--ranks", ranks, "--own-hosts"}
 	case x.peer == "nccl":
 		c.args = []string{in.program, "--ranks", ranks}
 	case j.Transport == Auto && x.peer == "mpich":

@@ -98,18 +98,20 @@ func TestNCCLNeedsNoMPI(t *testing.T) {
 	}
 	for _, j := range []Job{{Auto, 2}, {Auto, 8}, {"tcp", 2}, {"tcp", 8}} {
 		shared := j.Ranks > s.GPUs
+		oneProcess := shared && j.Transport != "tcp" // NCCL would bypass its sockets
 		var names []string
 		for _, c := range s.Commands(j) {
 			names = append(names, c.String())
 			assert.Empty(t, c.binding)
 			assert.Equal(t, shared, slices.Contains(c.env, "CUDA_DEVICE_MAX_CONNECTIONS=32"), "%v, %v", j, c)
 			if c.isRingo() {
-				assert.Equal(t, shared, strings.Contains(c.env[0], `"OneProcess":true`), "%v, %v", j, c)
+				assert.Equal(t, oneProcess, strings.Contains(c.env[0], `"OneProcess":true`), "%v, %v", j, c)
 				continue
 			}
 
 			assert.Equal(t, []string{program, "--ranks", fmt.Sprint(j.Ranks)}, c.args[:3])
-			assert.Equal(t, shared, slices.Contains(c.args, "--one-process"), "%v, %v", j, c)
+			assert.Equal(t, oneProcess, slices.Contains(c.args, "--one-process"), "%v, %v", j, c)
+			assert.Equal(t, j.Transport == "tcp", slices.Contains(c.args, "--own-hosts"), "%v, %v", j, c)
 			assert.Equal(t, shared, slices.Contains(c.env, "NCCL_MAX_CTAS=8"), "%v, %v", j, c)
 			assert.Equal(t, j.Transport == "tcp", slices.Contains(c.env, "NCCL_P2P_DISABLE=1"), "%v, %v", j, c)
 		}
