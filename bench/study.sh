@@ -153,19 +153,13 @@ study_tls() {
   out/arbench compare --alpha 0.05 out/tls/{true,false} || [ $? = 1 ]
 }
 
-# compare_with_nccl FLAG... measures an AllReduce on GPU buffers. NCCL takes seconds to start, so each process runs three
-# rounds. The page shows no intervals for them.
-compare_with_nccl() {
-  bin/arbench vs nccl --rounds 6 --restart 3 --limit 20s "$@" || failed=1
-}
-
-# ranks that share one GPU, within a host and over TCP, next to NCCL (a GPU and NCCL 2.30; 3 min)
+# ranks that share one GPU, next to NCCL (a GPU and NCCL 2.30; 2 min)
 study_gpu() {
   GOFLAGS='' make -s build >&2
   make -s -C bench/peers nccl >&2
 
-  compare_with_nccl -np 2,8 --sizes 1K,16K,256K,4M,64M,256M --only default
-  compare_with_nccl -np 2 -t tcp --sizes 1K,16K,256K,4M,64M
+  # NCCL takes seconds to start, so each process runs three rounds. The page shows no intervals for them.
+  bin/arbench vs nccl --rounds 6 --restart 3 --limit 20s -np 2,8 --sizes 1K,16K,256K,4M,64M,256M --only default || failed=1
 }
 
 # the time from a fault until the job has recovered (root; under 5 min)

@@ -20,7 +20,8 @@ const (
 	coarseScale = 4
 
 	// minCoarseSubChunk is the smallest sub-chunk size in bytes that is chosen merely so that the stages can
-	// overlap. Moving this many bytes over PCIe takes about as long as the driver calls that start the transfer.
+	// overlap. On an H200, a copy over PCIe takes 8 µs to start and to complete, and moves 50 GB/s, so the bytes of
+	// such a sub-chunk take about as long as its driver calls.
 	minCoarseSubChunk = 512 << 10
 	// minCoarseSubChunks is the number of sub-chunks, over all chunks, that keeps the five stages busy.
 	minCoarseSubChunks = 8

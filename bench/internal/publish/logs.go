@@ -78,6 +78,12 @@ var logFormats = map[string][]logFormat{
 			`(?P<bytes>\S+) +out-of-place +(?P<plaintext>\S+ ± +\d+ %) +(?P<tls>\S+ ± +\d+ %) +(?P<change>\S+ %|not significant)`,
 		},
 	}},
+	"gpu": {{
+		columns:  "ranks | buffers | size | Ringo µs | NCCL µs | ratio",
+		row:      "$ranks | $memory buffers | $size | $ringo | $nccl | $ratio",
+		headings: []string{`^\| auto, (?P<ranks>\d+) ranks, (?P<memory>\w+), unchanged \| Ringo`},
+		patterns: []string{`^\| allreduce:(?P<size>\S+) \| (?P<ringo>[\d.]+) \| (?P<nccl>[\d.]+) \| nccl default \| (?P<ratio>\S+)`},
+	}},
 	"checkpoint": {{
 		columns: "state | copy (ms) | stall (ms) | first stall (ms) | own files (ms) | one writer (ms)",
 		row:     "$mib MiB | $copy | $stall | $first | $shared | $private",
