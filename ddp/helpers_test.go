@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"log/slog"
 	"strings"
 	"sync"
@@ -59,9 +60,14 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 			return err
 		}
 		defer func() {
-			if err := j.Close(); j.mustResume && err != nil {
+			failedWhileWriting := j.err != nil && j.background != nil
+			switch err := j.Close(); {
+			case err == nil:
+			case j.mustResume:
 				assert.ErrorIs(c.t, err, ErrRanksChanged)
-			} else {
+			case failedWhileWriting: // the survivors may have deleted its unfinished files
+				assert.ErrorIs(c.t, err, fs.ErrNotExist)
+			default:
 				assert.NoError(c.t, err)
 			}
 		}()
