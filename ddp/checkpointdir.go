@@ -178,10 +178,13 @@ func (d checkpointDir) reject(first, last checkpointID) error {
 		}
 
 		err := os.Rename(d.path(e), d.path(e)+rejectedSuffix)
+		if err != nil && !exists(d.path(e)) { // another rank has renamed it
+			continue
+		}
 		if err == nil {
 			err = syncDir(string(d))
 		}
-		if err != nil && exists(d.path(e)) { // the other ranks are renaming it too
+		if err != nil {
 			return err
 		}
 	}
