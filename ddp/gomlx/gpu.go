@@ -52,12 +52,23 @@ func OpenLocal() (compute.Backend, error) {
 	if plugin != "" {
 		return compute.NewWithConfig("xla:" + options)
 	}
+	return openPreferringCUDA(options)
+}
 
-	// XLA prefers its plug-in for CUDA. If that is not installed, it selects another, which may refuse the option.
-	if backend, err := compute.NewWithConfig("xla:cuda" + options); err == nil {
+// openPreferringCUDA opens XLA's plug-in for CUDA with the given options, each of which begins with a comma. If that plug-in is
+// not installed, it opens XLA's next choice without the options, which that plug-in may refuse.
+func openPreferringCUDA(options string) (compute.Backend, error) {
+	backend, cudaErr := compute.NewWithConfig("xla:cuda" + options)
+	if cudaErr == nil {
 		return backend, nil
 	}
-	return compute.New()
+
+	backend, err := compute.New()
+	if err == nil && isCUDA(backend) { // the plug-in is installed, and would now use all GPUs
+		backend.Finalize()
+		return nil, fmt.Errorf("ddp/gomlx: open the GPU of this rank: %w", cudaErr)
+	}
+	return backend, err
 }
 
 // gpuBucketBytes is the default of ddp.Config.BucketBytes on GPUs. Each bucket costs an executable for which the host waits, and
