@@ -58,8 +58,8 @@ var _ accel.Checksummer = (*stream)(nil)
 // Checksum implements accel.Checksummer.
 func (s *stream) Checksum(m mem.Memory) (uint32, error) {
 	rows := m.Len() / checksumRow
-	if rows < 2 {
-		return 0, fmt.Errorf("%v: %d bytes are faster to copy: %w", s.d, m.Len(), errors.ErrUnsupported)
+	if rows == 0 {
+		return 0, fmt.Errorf("%v: checksum of %d bytes, want at least %d: %w", s.d, m.Len(), checksumRow, errors.ErrUnsupported)
 	}
 
 	scratch := &s.d.checksum

@@ -27,7 +27,7 @@ func TestChecksum(t *testing.T) {
 	m := allocate(t, d, len(data))
 	require.NoError(t, copySync(s, m, mem.Bytes(data)))
 
-	lengths := []int{2 * checksumRow, 2*checksumRow + 1, 4*checksumRow - 1, 2*checksumRow + random.IntN(5*checksumRow)}
+	lengths := []int{checksumRow, 2*checksumRow + 1, 4*checksumRow - 1, 2*checksumRow + random.IntN(5*checksumRow)}
 	for _, n := range lengths {
 		for _, offset := range []int{0, 1 + random.IntN(15)} {
 			got, err := s.(accel.Checksummer).Checksum(m.Slice(offset, n))
@@ -36,6 +36,6 @@ func TestChecksum(t *testing.T) {
 		}
 	}
 
-	_, err := s.(accel.Checksummer).Checksum(m.Slice(0, checksumRow))
+	_, err := s.(accel.Checksummer).Checksum(m.Slice(0, checksumRow-1))
 	assert.ErrorIs(t, err, errors.ErrUnsupported)
 }

@@ -28,9 +28,13 @@ func (c *copier) scratch(n int) []byte {
 	return c.window[:n]
 }
 
+// minDeviceChecksum is the size in bytes of the smallest tensor whose checksum its device computes. A GPU still passes up to that
+// many bytes to the host, so a smaller tensor is faster to copy.
+const minDeviceChecksum = 256 << 10
+
 // checksum returns the CRC-32 of the contents of t.
 func (c *copier) checksum(t Tensor) (sum uint32, err error) {
-	if data := t.memory(); data.Kind() == mem.OnDevice {
+	if data := t.memory(); data.Kind() == mem.OnDevice && data.Len() >= minDeviceChecksum {
 		sum, err := c.checksumOnDevice(data)
 		if err == nil {
 			return sum, nil
