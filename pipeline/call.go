@@ -27,8 +27,6 @@ type call struct {
 	asleep bool  // only a completion of the transport lets it progress
 	err    error // an error that is returned only once the call is the oldest; see deferError
 
-	hasFinished bool // only the store of onHost remains
-
 	isFlow bool
 	loop   loop       // if isFlow is set
 	steps  steps.Call // otherwise
@@ -117,7 +115,7 @@ func (c *call) done() bool {
 	switch {
 	case c.onHost.isPending():
 		return false
-	case c.hasFinished:
+	case c.onHost.phase == stored:
 		return true
 	case c.isFlow:
 		return c.loop.finished()

@@ -37,11 +37,12 @@ const copySpanID = 1 << 63
 type copyPhase int
 
 const (
-	unused        copyPhase = iota // the job has host buffers, or its result has been stored
+	unused        copyPhase = iota // the job has host buffers
 	awaitingEvent                  // the program's own device work has not finished
 	loading
 	loaded
 	storing
+	stored
 )
 
 // A hostCopy stands in for the device buffers of a started job.
@@ -66,7 +67,9 @@ func (h *hostCopy) stage(j *job.Job, memory staging.Span) *job.Job {
 }
 
 // isPending reports whether the job cannot proceed until the device has done something.
-func (h *hostCopy) isPending() bool { return h.phase != unused && h.phase != loaded }
+func (h *hostCopy) isPending() bool {
+	return h.phase == awaitingEvent || h.phase == loading || h.phase == storing
+}
 
 // tryLoad begins to copy the source to the host, provided that the wait event has completed.
 func (h *hostCopy) tryLoad() error {
@@ -107,7 +110,7 @@ func (h *hostCopy) copy(stream reduce.Stream, dst, src mem.Memory) (err error) {
 func (h *hostCopy) poll() (completed bool, err error) {
 	stream, next := h.queues.out.Stream, loaded
 	if h.phase == storing {
-		stream, next = h.queues.in.Stream, unused
+		stream, next = h.queues.in.Stream, stored
 	}
 
 	reached, err := stream.Completed()
@@ -150,8 +153,8 @@ func (q *progressQueue) advanceCopies() (events int, err error) {
 	}
 
 	if h := &q.at(0).onHost; h.phase == storing {
-		stored, err := h.poll()
-		if !stored {
+		completed, err := h.poll()
+		if !completed {
 			return events, err
 		}
 		events++
@@ -180,7 +183,6 @@ func (q *progressQueue) awaitsCopy() bool {
 // calls meanwhile.
 func (q *progressQueue) storeOldest(ctx context.Context) error {
 	c := q.at(0)
-	c.hasFinished = true
 	c.asleep = true // for good, because it has no request left
 	if err := c.onHost.store(); err != nil {
 		return err

@@ -31,7 +31,8 @@ const maxTrafficAhead = 16 << 20
 
 // Start adds j to the jobs that make progress together, and reports whether it has done so. It returns false if
 // the jobs in flight leave too little memory or queue space for j, or if j has device buffers and runs better alone; see
-// hostcopy.go. j must satisfy [Runner.CanOverlap]. Start never waits for a peer, and does not access the buffers.
+// hostcopy.go. j must satisfy [Runner.CanOverlap], and may have device buffers only if the group has remote ranks. Start never
+// waits for a peer, and does not access the buffers.
 //
 // The caller must pass all started jobs to Run or TryFinish, in the order in which it started them, before it runs any other
 // job. No started job may write memory that another one uses. After an error, the caller must clean up as after
@@ -57,7 +58,7 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 func (r *Runner) startOnHostCopy(c *call) (started bool, err error) {
 	j := c.job
 	size := staging.StagedSize(j)
-	if size > maxHostCopy || !r.HasRemoteRanks() || j.Program.Mixed() {
+	if size > maxHostCopy || j.Program.Mixed() {
 		return false, nil
 	}
 

@@ -51,7 +51,6 @@ func (q *progressQueue) next(j *job.Job, isFlow bool) *call {
 	c.demand = job.Demand{}
 	c.asleep = false
 	c.err = nil
-	c.hasFinished = false
 	c.onHost.phase = unused
 
 	c.place.Ahead = q.len > 0
