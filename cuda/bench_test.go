@@ -3,6 +3,7 @@
 package cuda
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -99,5 +100,26 @@ func BenchmarkKernels(b *testing.B) {
 			enqueue := func(s reduce.Stream) error { return s.Reduce(r, dst, 0, x, y) }
 			b.Run(typ.String()+"/"+op.String(), func(b *testing.B) { onStreams(b, d, 3*benchSize, enqueue) })
 		}
+	}
+}
+
+// BenchmarkQuantized times the kernels of a quantized sum, for sub-chunks of several sizes. It reports the bytes of the values.
+func BenchmarkQuantized(b *testing.B) {
+	d := openDevice(b)
+	sum, err := reduce.Sum.Reducer(reduce.Int8Block)
+	require.NoError(b, err)
+
+	for _, mebibytes := range []int{1, 4, 16} {
+		values := allocate(b, d, mebibytes<<20)
+		size := values.Len() / reduce.Float32.Size() / reduce.BlockElements * reduce.Int8Block.Size()
+		x := allocate(b, d, size)
+		y := allocate(b, d, size)
+
+		run := func(name string, enqueue enqueueFunc) {
+			b.Run(fmt.Sprintf("%s/%dM", name, mebibytes), func(b *testing.B) { onStreams(b, d, values.Len(), enqueue) })
+		}
+		run("quantize", func(s reduce.Stream) error { return s.Convert(x, reduce.Int8Block, values, reduce.Float32, 1) })
+		run("sum", func(s reduce.Stream) error { return s.Reduce(sum, y, 0, x, x) })
+		run("dequantize", func(s reduce.Stream) error { return s.Convert(values, reduce.Float32, y, reduce.Int8Block, 1) })
 	}
 }
