@@ -4,6 +4,9 @@ import "time"
 
 // A Rank holds what the Balancers of one rank have in common. The zero value is ready to use.
 type Rank struct {
+	// HasSpareCPUs is set if other CPUs can serve further sockets. It must not change after the first call of [New].
+	HasSpareCPUs bool
+
 	// searches has one element for the peers on other hosts, and another for any on this host.
 	searches []*search
 
@@ -22,6 +25,7 @@ func (r *Rank) searchFor(least, most int) *search {
 	}
 
 	s := newSearch(least, most)
+	s.hasSpareCPUs = r.HasSpareCPUs
 	r.searches = append(r.searches, s)
 	return s
 }

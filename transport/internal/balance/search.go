@@ -58,6 +58,8 @@ const (
 	minLossyRoundTrip = 2 * time.Millisecond
 	// A rank seems overloaded if more than 1/maxLateShare of its busy time ends with a late sample.
 	maxLateShare = 4
+	// coreRate is the rate in bytes per second from which a socket keeps much of a CPU core busy at each end.
+	coreRate = 700e6
 	// maxIdleSamples is the number of samples without waiting data that an epoch may have. More show that the
 	// network is not what limits the connection; see addIdle.
 	maxIdleSamples = 256
@@ -83,9 +85,10 @@ func (b *backoff) postpone(now time.Duration) {
 //
 // Each rule below has a simulated network in search_test.go on which the search fails without it.
 type search struct {
-	least, most int
-	settled     int // the number of sockets outside of trials
-	sockets     int // the current number
+	least, most  int
+	hasSpareCPUs bool // see Rank
+	settled      int  // the number of sockets outside of trials
+	sockets      int  // the current number
 
 	epoch    epoch
 	draining bool // see total.draining; at the latest sample
@@ -358,6 +361,14 @@ func (s *search) seemsOverloaded() bool {
 	return s.settled == s.least && late > busy/maxLateShare
 }
 
+// needsMoreCores reports whether a rank that has not added sockets sends so fast that it should spread them over its spare CPUs.
+// A trial often misses that gain. The rate then depends on how the CPUs are scheduled, and on whether the peer, whose data a
+// collective forwards, has added its sockets yet.
+func (s *search) needsMoreCores() bool {
+	fillsCores := func(e epoch) bool { return e.rate() >= coreRate*e.fanOut()*float64(s.least) }
+	return s.hasSpareCPUs && s.settled == s.least && slices.ContainsFunc(slices.Concat(s.recent, s.trial), fillsCores)
+}
+
 // leastGain compares each epoch of a trial with each earlier epoch that it resembles, and returns the smallest
 // ratio of their rates. It returns 0 if no two epochs resemble each other, so that the trial fails.
 //
@@ -378,7 +389,11 @@ func leastGain(before, trial []epoch) float64 {
 // requiredGain returns the gain that justifies the sockets of the current trial.
 func (s *search) requiredGain() float64 {
 	switch {
-	case s.short || s.seemsOverloaded():
+	case s.short:
+		return certainGain
+	case s.needsMoreCores():
+		return 0
+	case s.seemsOverloaded():
 		return certainGain
 	case s.settled == s.least:
 		return firstGain

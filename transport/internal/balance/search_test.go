@@ -454,3 +454,21 @@ func TestStallIsNotMeasured(t *testing.T) {
 	assert.InEpsilon(t, 10_000/time.Millisecond.Seconds(), b.search.epoch.rate(), 0.01)
 	assert.Zero(t, b.search.nextTrial.due, "the stall has postponed the next trial")
 }
+
+// TestFastSocketUsesSpareCPUs has trials that show no gain.
+func TestFastSocketUsesSpareCPUs(t *testing.T) {
+	for _, c := range []struct {
+		rate         float64
+		hasSpareCPUs bool
+		want         int
+	}{
+		{1.5 * coreRate, true, firstTrial},
+		{1.5 * coreRate, false, 1},
+		{0.5 * coreRate, true, 1},
+	} {
+		s := newSimulation(network{links: []float64{c.rate}, roundTrip: 100 * time.Microsecond}, 1)
+		s.search.hasSpareCPUs = c.hasSpareCPUs
+		s.callUntil(300*time.Millisecond, 16<<20)
+		assert.Equal(t, c.want, s.InUse(), "%+v", c)
+	}
+}

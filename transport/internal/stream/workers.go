@@ -68,6 +68,7 @@ func (t *Transport) SetWorkers(n int) {
 	defer t.mu.Unlock()
 
 	t.workers.limit = n
+	t.sampler.rank.HasSpareCPUs = n > 0
 }
 
 // shared reports whether q, a queue of c, has enough data to be served in turns.
