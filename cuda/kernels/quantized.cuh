@@ -4,6 +4,10 @@
 
 #include "arithmetic.cuh"
 
+// A thread works through a whole block, and few threads share a multiprocessor. Its loops over the block are therefore unrolled far
+// enough for their loads to overlap.
+#define BATCHED _Pragma("unroll 8")
+
 constexpr int BLOCK_ELEMENTS = 128;
 constexpr int BLOCK_WORDS = BLOCK_ELEMENTS / 4;
 constexpr int BLOCK_SIZE = BLOCK_ELEMENTS + sizeof(float); // bytes
@@ -33,7 +37,11 @@ struct int8_block {
 	float scale;
 
 	__device__ void read(const u8 *p) {
-		ROLLED for (int w = 0; w < BLOCK_WORDS; w++) levels[w] = load<u32>(p + 4 * w);
+		if ((u64)p % 4 == 0) {
+			BATCHED for (int w = 0; w < BLOCK_WORDS; w++) levels[w] = ((const u32 *)p)[w];
+		} else {
+			ROLLED for (int w = 0; w < BLOCK_WORDS; w++) levels[w] = gather(p + 4 * w, 4);
+		}
 		scale = scale_at(p);
 	}
 
@@ -50,7 +58,7 @@ struct int8_block {
 	// encode rounds each of the values to the nearest level. If any is not finite, the whole block becomes NaN.
 	__device__ void encode(const float *values) {
 		u32 largest = 0;
-		ROLLED for (int i = 0; i < BLOCK_ELEMENTS; i++) largest = max(largest, bits<u32>(values[i]) & MAGNITUDE_MASK);
+		BATCHED for (int i = 0; i < BLOCK_ELEMENTS; i++) largest = max(largest, bits<u32>(values[i]) & MAGNITUDE_MASK);
 		if (largest >= INFINITY_BITS) {
 			set_nan();
 			return;
@@ -60,7 +68,7 @@ struct int8_block {
 		const float boost = scale < 1 / BOOST ? BOOST : 1;
 		const u32 divisor = max(bits<u32>(MUL(scale, boost)), LEAST_DIVISOR_BITS);
 		const float per_unit = DIV(MAX_LEVEL, bits<float>(divisor));
-		ROLLED for (int w = 0; w < BLOCK_WORDS; w++) {
+		BATCHED for (int w = 0; w < BLOCK_WORDS; w++) {
 			u32 word = 0;
 			UNROLL for (int k = 0; k < 4; k++) word |= level_of(MUL(MUL(values[4 * w + k], boost), per_unit)) << 8 * k;
 			levels[w] = word;
@@ -69,12 +77,13 @@ struct int8_block {
 
 	// add adds the block at p, and rounds the sums to new levels.
 	__device__ void add(const u8 *p) {
-		const float other_scale = scale_at(p);
+		int8_block other;
+		other.read(p);
+
 		float sums[BLOCK_ELEMENTS];
-		ROLLED for (int w = 0; w < BLOCK_WORDS; w++) {
-			const u32 other = load<u32>(p + 4 * w);
+		BATCHED for (int w = 0; w < BLOCK_WORDS; w++) {
 			UNROLL for (int k = 0; k < 4; k++) {
-				sums[4 * w + k] = ADD(value_of(levels[w] >> 8 * k, scale), value_of(other >> 8 * k, other_scale));
+				sums[4 * w + k] = ADD(value_of(levels[w] >> 8 * k, scale), value_of(other.levels[w] >> 8 * k, other.scale));
 			}
 		}
 		encode(sums);

@@ -234,15 +234,35 @@ extern "C" __global__ void convert(const conversion c) {
 
 // In quantize and fold_int8block, each thread takes whole elements of type reduce.Int8Block, so no threads have to agree on a scale.
 
-// quantize converts c.n values. Zeros fill the rest of the last block.
+// load_vectors loads the values of a whole block from p, which is aligned to a vector.
+template <class T> __device__ inline void load_vectors(float *values, const u8 *p) {
+	constexpr int N = sizeof(vec16) / sizeof(T);
+	BATCHED for (int v = 0; v < BLOCK_ELEMENTS / N; v++) {
+		lanes<T, N> x;
+		x.all = ((const vec16 *)p)[v];
+		UNROLL for (int k = 0; k < N; k++) values[v * N + k] = x.one[k];
+	}
+}
+
+// load_values loads the values of the block that begins with value number first of c.src. Zeros follow the last value.
+__device__ inline void load_values(float *values, const conversion &c, u64 first) {
+	const u8 *p = c.src + first * size(c.from);
+	if (first + BLOCK_ELEMENTS > c.n || (u64)p % sizeof(vec16) != 0) {
+		ROLLED for (int i = 0; i < BLOCK_ELEMENTS; i++) values[i] = first + i < c.n ? load_float(c.from, p + i * size(c.from)) : 0;
+		return;
+	}
+
+	if (c.from == F16) load_vectors<f16>(values, p);
+	else if (c.from == BF16) load_vectors<bf16>(values, p);
+	else load_vectors<float>(values, p);
+}
+
+// quantize converts c.n values.
 extern "C" __global__ void quantize(const conversion c) {
 	const u64 self = (u64)blockIdx.x * blockDim.x + threadIdx.x, all = (u64)gridDim.x * blockDim.x;
 	ROLLED for (u64 n = self; n * BLOCK_ELEMENTS < c.n; n += all) {
 		float values[BLOCK_ELEMENTS];
-		ROLLED for (int i = 0; i < BLOCK_ELEMENTS; i++) {
-			const u64 index = n * BLOCK_ELEMENTS + i;
-			values[i] = index < c.n ? load_float(c.from, c.src + index * size(c.from)) : 0;
-		}
+		load_values(values, c, n * BLOCK_ELEMENTS);
 
 		int8_block b;
 		b.encode(values);
