@@ -22,13 +22,19 @@ import (
 // for this rank, so a barrier separates them from the calls on streams.
 
 func TestMain(m *testing.M) {
-	// With the default of 8, the streams of different ranks may share a queue of the hardware, and wait for each other.
-	if err := os.Setenv("CUDA_DEVICE_MAX_CONNECTIONS", "32"); err != nil {
+	// With the default of 8 queues in the hardware, the streams of different ranks may share one, and wait for each other. A process
+	// with a single rank keeps the default, because a GPU does not have 32 queues for each of the processes of TestKills.
+	isRank := os.Getenv("RINGO_JOB") != ""
+	queues := "32"
+	if isRank {
+		queues = "8"
+	}
+	if err := os.Setenv("CUDA_DEVICE_MAX_CONNECTIONS", queues); err != nil {
 		panic(err)
 	}
 
 	// A real driver takes almost a second to create a context, and destroys it with the last device. Without a GPU, the tests skip.
-	if isRank := os.Getenv("RINGO_JOB") != ""; !isRank && !onFakeDriver() {
+	if !isRank && !onFakeDriver() {
 		if device, err := cuda.Open(0); err == nil {
 			defer device.Close()
 		}

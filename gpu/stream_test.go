@@ -38,14 +38,21 @@ func TestStreamHasTheBitsOfTheHost(t *testing.T) {
 
 	for _, ranks := range sizes {
 		t.Run(fmt.Sprint(ranks), func(t *testing.T) {
-			onEachStreamPath(t, ranks, func(r *streamRank) {
+			compare := func(r *streamRank) {
 				rounds := rounds
 				if !r.s.PeerAccess() { // the kernels only copy
 					rounds /= 5
 				}
 				r.compareWithHost(seed+uint64(ranks), rounds, maxBytes)
 				r.close()
-			})
+			}
+
+			// Only the kernels with peer access depend on the number of ranks. For the others, see "Avoiding deadlocks" in the guide.
+			if ranks > 8 {
+				onStreamPath(t, "peer access", ranks, compare, nil)
+			} else {
+				onEachStreamPath(t, ranks, compare)
+			}
 		})
 	}
 }
