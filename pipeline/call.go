@@ -110,18 +110,20 @@ func (c *call) settle() (events int, err error) {
 // needsRun reports whether only Runner.Run can complete c.
 func (c *call) needsRun() bool { return c.isFlow || c.onHost.phase != unused || c.err != nil }
 
-// done reports whether finish may be called or, after that, whether the result has reached the device.
+// done reports whether c needs no further pass of the progress loop.
 func (c *call) done() bool {
-	switch {
-	case c.onHost.isPending():
-		return false
-	case c.onHost.phase == stored:
-		return true
-	case c.isFlow:
-		return c.loop.finished()
-	default:
-		return c.steps.Done()
+	if c.onHost.phase != unused {
+		return c.onHost.phase == stored
 	}
+	return c.hasRun()
+}
+
+// hasRun reports whether finish may be called.
+func (c *call) hasRun() bool {
+	if c.isFlow {
+		return c.loop.finished()
+	}
+	return c.steps.Done()
 }
 
 // finish completes the result of c.

@@ -106,8 +106,8 @@ func (h *hostCopy) copy(stream reduce.Stream, dst, src mem.Memory) (err error) {
 	return err
 }
 
-// poll reports whether the load or the store has completed, and then enters the next phase.
-func (h *hostCopy) poll() (completed bool, err error) {
+// poll enters the next phase if the load or the store has completed.
+func (h *hostCopy) poll() error {
 	stream, next := h.queues.out.Stream, loaded
 	if h.phase == storing {
 		stream, next = h.queues.in.Stream, stored
@@ -115,16 +115,16 @@ func (h *hostCopy) poll() (completed bool, err error) {
 
 	reached, err := stream.Completed()
 	if reached < h.marker || err != nil {
-		return false, err
+		return err
 	}
 	h.tracer.End(observe.Copying, copySpanID)
 	h.phase = next
-	return true, nil
+	return nil
 }
 
-// advanceCopies begins the loads that are due and handles the copies that have completed. It updates q.ready, and returns
+// advanceLoads begins the loads that are due and handles those that have completed. It updates q.ready, and returns
 // the number of events.
-func (q *progressQueue) advanceCopies() (events int, err error) {
+func (q *progressQueue) advanceLoads() (events int, err error) {
 	for i := q.ready; i < q.len; i++ {
 		h := &q.at(i).onHost
 		if h.phase != awaitingEvent {
@@ -142,7 +142,7 @@ func (q *progressQueue) advanceCopies() (events int, err error) {
 	for ; q.ready < q.len; q.ready++ {
 		h := &q.at(q.ready).onHost
 		if h.phase == loading {
-			if _, err := h.poll(); err != nil {
+			if err := h.poll(); err != nil {
 				return 0, err
 			}
 		}
@@ -151,15 +151,52 @@ func (q *progressQueue) advanceCopies() (events int, err error) {
 		}
 		events++
 	}
+	return events, nil
+}
 
-	if h := &q.at(0).onHost; h.phase == storing {
-		completed, err := h.poll()
-		if !completed {
-			return events, err
+// advanceStores begins the stores of the leading calls that have finished on their host copies, and handles the stores that have
+// completed. It returns the number of events. A store does not wait for the earlier calls to leave the queue, which would cost
+// each call several passes of the progress loop.
+func (q *progressQueue) advanceStores(ctx context.Context) (events int, err error) {
+	for i := range q.ready {
+		c := q.at(i)
+		h := &c.onHost
+		before := h.phase
+
+		switch {
+		case h.phase == stored:
+		case h.phase == storing:
+			err = h.poll()
+		case h.phase == loaded && c.mayFinish():
+			err = c.finishAndStore(ctx)
+		default:
+			return events, nil
 		}
-		events++
+
+		if err != nil {
+			return 0, err
+		}
+		if h.phase != before {
+			events++
+		}
 	}
 	return events, nil
+}
+
+// mayFinish reports whether c, which follows only finished calls, can finish too.
+func (c *call) mayFinish() bool {
+	// The end of steps may wait for a local rank to read this rank's buffers. That must not hold up the earlier calls.
+	mayBlock := !c.isFlow && c.loop.node != nil
+	return c.err == nil && c.hasRun() && !(mayBlock && c.place.Ahead)
+}
+
+// finishAndStore completes the result of c on its host copy, and begins to copy it to the device.
+func (c *call) finishAndStore(ctx context.Context) error {
+	if err := c.finish(ctx); err != nil {
+		return err
+	}
+	c.asleep = true // for good, because it has no request left
+	return c.onHost.store()
 }
 
 // awaitsCopy reports whether the queue must poll a device instead of sleeping.
@@ -177,15 +214,4 @@ func (q *progressQueue) awaitsCopy() bool {
 
 	_, needsLocalRank := oldest.condition()
 	return !needsLocalRank
-}
-
-// storeOldest copies the result of the oldest call, which has finished on its host copy, to the device. It advances the other
-// calls meanwhile.
-func (q *progressQueue) storeOldest(ctx context.Context) error {
-	c := q.at(0)
-	c.asleep = true // for good, because it has no request left
-	if err := c.onHost.store(); err != nil {
-		return err
-	}
-	return q.progressUntilDone(ctx, c)
 }

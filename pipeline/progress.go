@@ -151,11 +151,8 @@ func (q *progressQueue) runOldest(ctx context.Context) error {
 	if err := q.progressUntilDone(ctx, c); err != nil {
 		return err
 	}
-	if err := c.finish(ctx); err != nil {
-		return err
-	}
-	if c.onHost.phase == loaded {
-		if err := q.storeOldest(ctx); err != nil {
+	if c.onHost.phase == unused { // otherwise it has finished before its store
+		if err := c.finish(ctx); err != nil {
 			return err
 		}
 	}
@@ -196,8 +193,8 @@ func (q *progressQueue) progress(ctx context.Context) (events int, err error) {
 
 // advance is like progress, but starts no further calls.
 func (q *progressQueue) advance(ctx context.Context) (events int, err error) {
-	if q.ready < q.len || q.at(0).onHost.phase == storing {
-		if events, err = q.advanceCopies(); err != nil {
+	if q.ready < q.len {
+		if events, err = q.advanceLoads(); err != nil {
 			return 0, err
 		}
 	}
@@ -230,6 +227,14 @@ func (q *progressQueue) advance(ctx context.Context) (events int, err error) {
 		}
 		events += n
 	}
+	if q.at(0).onHost.phase != unused {
+		n, err := q.advanceStores(ctx)
+		if err != nil {
+			return 0, err
+		}
+		events += n
+	}
+
 	if events > 0 {
 		q.control.Log.SetWaitingFor(-1)
 		q.pacer.Reset()
