@@ -6,27 +6,38 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// maxDeviceCopy limits the size in bytes of the host copy of device buffers in collectives without blocks. A
+// These constants limit the size in bytes of the host copy of device buffers in collectives without blocks. A
 // larger job is split into segments, which run one after another as collectives of their own.
-const maxDeviceCopy = 64 << 20
+const (
+	maxSegmentWithinHost = 64 << 20
+
+	// Between hosts, the pipeline drains after each segment. With segments of 64 MiB, that made a quantized sum on an H200
+	// take 1.4 times as long. Such a job needs a host copy only if its GPU cannot convert to the wire datatype.
+	maxSegmentBetweenHosts = 256 << 20
+)
 
 // segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It splits every job that
 // might need a host copy if its buffers were on a GPU, even if they are in host memory. All ranks must split a
 // job alike, and a rank does not know what kind of memory its peers use.
 func segmentSize(j *job.Job, withinHost bool) int {
+	limit := maxSegmentBetweenHosts
+	if withinHost {
+		limit = maxSegmentWithinHost
+	}
+
 	layout := &j.Layout
-	if layout.Count*layout.Elem <= maxDeviceCopy || layout.Collective.HasBlocks() {
+	if layout.Count*layout.Elem <= limit || layout.Collective.HasBlocks() {
 		return 0
 	}
 	if withinHost {
-		return maxDeviceCopy
+		return limit
 	}
 
 	// Hierarchical plans run whole, because every segment would wait for a trip through all hosts.
 	sched := j.Program.Schedule
 	runsWhole := sched.Hierarchical() && sched.Mixed()
 	if j.Wire != nil && !runsWhole {
-		return maxDeviceCopy
+		return limit
 	}
 	return 0
 }

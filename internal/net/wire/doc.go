@@ -9,7 +9,7 @@ import "errors"
 // Version is the protocol version. It is not negotiated: peers with another version are rejected.
 // Increment it whenever the format or the meaning of anything that ranks exchange changes, also in other
 // packages.
-const Version = 27
+const Version = 28
 
 // ErrMalformed is wrapped by all parse errors.
 var ErrMalformed = errors.New("malformed message")
