@@ -158,38 +158,53 @@ build_for_nccl() {
   make -s -C bench/peers nccl >&2
 }
 
-# compare_with_nccl TITLE FLAG... compares ranks that share a GPU with NCCL's defaults. Starting NCCL takes seconds,
+# compare_with_nccl TITLE FLAG... compares ranks that share a GPU with NCCL. Starting NCCL takes seconds,
 # so the same processes run all rounds. The page shows no intervals for them.
 compare_with_nccl() {
   echo "== $1"
-  bin/arbench vs nccl --only default --rounds 6 --restart 6 --limit 20s "${@:2}" || failed=1
+  bin/arbench vs nccl --rounds 6 --restart 6 --limit 20s "${@:2}" || failed=1
 }
 
 # blocking calls of ranks that share one GPU, next to NCCL (a GPU and NCCL 2.30; 3 min)
 study_gpu() {
   build_for_nccl
-  compare_with_nccl "blocking" --stream=false -np 2,8 --sizes 1K,16K,256K,4M,64M,256M
+  compare_with_nccl "blocking" --only default --stream=false -np 2,8 --sizes 1K,16K,256K,4M,64M,256M
 }
 
-# the same over loopback TCP (a GPU and NCCL 2.30; 1 min)
+# the same over loopback TCP (a GPU and NCCL 2.30; 2 min)
 study_gputcp() {
   build_for_nccl
-  compare_with_nccl "blocking over TCP" --stream=false -t tcp -np 2 --sizes 1K,16K,1M,64M
+  local flags=(--stream=false -t tcp --sizes "1K,32K,1M,16M,128M")
+  compare_with_nccl "blocking over TCP" "${flags[@]}" -np 2
+  compare_with_nccl "blocking over TCP" "${flags[@]}" -np 4 --only default
+}
+
+# the ways to sum GPU buffers over loopback TCP, next to host buffers (a GPU; 1 min)
+study_gpusums() {
+  go build -o out/ ./cmd/ringo ./bench/internal/gpusums
+  sums() { # RANKS ARGUMENT...
+    RINGO_TRANSPORT=tcp out/ringo run -np "$1" --label=false out/gpusums "${@:2}"
+    echo
+  }
+
+  sums 2 16 100 256
+  sums 4 16 100
+  RINGO_ADVERTISE=127.0.0.2 sums 2 -network TLS 16 100 # ranks encrypt unless they send to their own address
 }
 
 # the same for calls on a CUDA stream (a GPU and NCCL 2.30; 1 min)
 study_gpustream() {
   build_for_nccl
-  compare_with_nccl "back to back" --mode throughput -np 2,8 --sizes 1K,16K,256K,4M,64M
+  compare_with_nccl "back to back" --only default --mode throughput -np 2,8 --sizes 1K,16K,256K,4M,64M
 }
 
 # more sizes, types and collectives on a CUDA stream, and graphs (a GPU and NCCL 2.30; 3 min)
 study_gpusurvey() {
   build_for_nccl
-  compare_with_nccl "back to back" --mode throughput -np 2,4,8 --sizes 4K,64K,1M,16M,256M,1G
-  compare_with_nccl "bfloat16" --mode throughput -np 8 --sizes 16K,256K,4M,64M -d bfloat16
-  compare_with_nccl "other collectives" --mode throughput -np 2,8 --sizes 16K,1M,64M -C reducescatter,allgather,broadcast,alltoall
-  compare_with_nccl "in a graph" -G 4 -np 2,4,8 --sizes 1K,16K,256K
+  compare_with_nccl "back to back" --only default --mode throughput -np 2,4,8 --sizes 4K,64K,1M,16M,256M,1G
+  compare_with_nccl "bfloat16" --only default --mode throughput -np 8 --sizes 16K,256K,4M,64M -d bfloat16
+  compare_with_nccl "other collectives" --only default --mode throughput -np 2,8 --sizes 16K,1M,64M -C reducescatter,allgather,broadcast,alltoall
+  compare_with_nccl "in a graph" --only default -G 4 -np 2,4,8 --sizes 1K,16K,256K
 }
 
 # the time from a fault until the job has recovered (root; under 5 min)
@@ -243,7 +258,7 @@ study_viewer() {
 
 # describe_machine prints the CPUs, the kernel and the Go version, and the GPU for a study that needs one.
 describe_machine() {
-  if [ "$study" = gpu ]; then
+  if [[ $study = gpu* ]]; then
     nvidia-smi -i 0 --query-gpu=name,driver_version --format=csv,noheader | awk -F ', ' '{ printf "one %s (driver %s), ", $1, $2 }'
   fi
 

@@ -124,6 +124,10 @@ collectives() {
     check_leaks
     arbench --device cuda -t $transport -np 2 -b 4M -e 4M -n 2 -w 0 | grep -E '^ +[0-9]'
   done
+
+  go build -buildvcs=false -o "$work/" ./bench/internal/gpusums
+  RINGO_TRANSPORT=tcp ringo run -np 2 --label=false gpusums -rounds 1 2 | grep '^|TCP|2|2|'
+  check_leaks
 }
 
 rdma() {

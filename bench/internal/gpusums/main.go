@@ -1,6 +1,6 @@
 // Command gpusums times several ways to sum the same number of bytes, and prints a table of milliseconds.
 //
-//	RINGO_TRANSPORT=tcp ringo run -np 2 gpusums [-rounds N] [-piece KIB] MIB...
+//	RINGO_TRANSPORT=tcp ringo run -np 2 gpusums [flags] MIB...
 //
 // The ways take turns within each round, so a machine whose speed drifts affects them alike. A time is the median over the
 // rounds of the slowest rank's time. The results are not checked; arbench does that.
@@ -26,6 +26,7 @@ import (
 )
 
 var (
+	network  = flag.String("network", "TCP", "text of the first column")
 	rounds   = flag.Int("rounds", 7, "number of timed rounds")
 	pieceKiB = flag.Int("piece", 1024, "size in KiB of the calls into which some ways divide the buffer")
 )
@@ -70,7 +71,7 @@ func run(ctx context.Context, sizes []string) (err error) {
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
 
-	header := []string{"ranks", "MiB"}
+	header := []string{"network", "ranks", "MiB"}
 	for _, w := range ways {
 		header = append(header, w.name)
 	}
@@ -86,7 +87,7 @@ func run(ctx context.Context, sizes []string) (err error) {
 		if err != nil {
 			return err
 		}
-		printRow(g, append([]string{strconv.Itoa(g.Size()), size}, times...))
+		printRow(g, append([]string{*network, strconv.Itoa(g.Size()), size}, times...))
 	}
 	return nil
 }
