@@ -297,7 +297,7 @@ type GPUPath uint8
 
 const (
 	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot access GPU
-	// memory, a collective falls back to another path. It uses HostStaging if it quantizes at least 8 MiB, or
+	// memory, a collective falls back to another path. It uses HostStaging if it reduces at least 8 MiB, or
 	// combines shared memory with the network, as when each host has several ranks. Otherwise it uses HostReduction.
 	GPUDirectRDMA = GPUPath(job.GPUDirectRDMA)
 	// HostStaging copies messages through host memory and reduces on the GPU.

@@ -264,6 +264,38 @@ func TestDeviceCopiesOnlyQuantizedBytes(t *testing.T) {
 	}
 }
 
+// TestLongReductionsRunOnTheDevice checks the default path if the transport cannot access the device. A reduction on the host
+// would need a copy of the whole buffer for a type that it converts.
+func TestLongReductionsRunOnTheDevice(t *testing.T) {
+	const long = 8 << 20 // bytes
+	devices := newDevices(t, 2)
+
+	requireNoErrors(t, runGroup(t, 2, gpuConfig("tcp"), func(ctx context.Context, g *allreduce.Group) error {
+		x, err := devices[g.Rank()].Alloc(long)
+		if err != nil {
+			return err
+		}
+		half := x.Slice(g.Rank()*long/2, long/2)
+		shorter := x.Slice(0, long-4)
+
+		for _, c := range []struct {
+			request allreduce.Request
+			want    string
+		}{
+			{sumRequest(x), "staged"},
+			{sumRequest(shorter), "hosted"},
+			{allreduce.Request{Collective: allreduce.CollectiveReduceScatter, Type: reduce.BF16, Op: reduce.Sum, Dst: half, Src: x}, "staged"},
+			{allreduce.Request{Collective: allreduce.CollectiveBroadcast, Type: reduce.Uint8, Dst: x, Src: x}, "hosted"},
+		} {
+			if err := g.Do(ctx, c.request); err != nil {
+				return err
+			}
+			assert.Equal(t, c.want, g.Info().GPU.Path, "%v of %d bytes", c.request.Collective, c.request.Src.Len())
+		}
+		return nil
+	}))
+}
+
 // TestDeviceConversions checks that the reductions that convert their own operands give the bits of the
 // CPU, with a different prescale factor on each rank.
 func TestDeviceConversions(t *testing.T) {

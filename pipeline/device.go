@@ -21,10 +21,9 @@ import (
 // maxStagingBytes limits the scratch memory of staged programs, unless a single window needs more.
 const maxStagingBytes = 32 << 20
 
-// minStagedQuantized is the size in bytes of the smallest input that the GPU quantizes if the transport cannot access GPU memory.
-// The value lies between two sizes that were measured on an H200, with two ranks and loopback TCP. Quantizing on the GPU took twice
-// as long as on the host for 1 MiB, and three quarters as long for 16 MiB.
-const minStagedQuantized = 8 << 20
+// minStagedReduction is the size in bytes of the smallest input that the GPU reduces if the transport cannot access GPU memory.
+// On an H200 with two ranks and loopback TCP, the GPU and the CPU were equally fast for 4 MiB, and the GPU was faster from 16 MiB.
+const minStagedReduction = 8 << 20
 
 // gpuInfo describes how a collective moved the data of its GPU buffers.
 type gpuInfo struct {
@@ -323,9 +322,9 @@ func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
 
 // reducingExecutor returns the executor that reduces j on dev, or nil if the host must reduce.
 //
-// By default, data is reduced in the memory to which the transport delivers it. Without GPUDirect RDMA, that is
-// host memory. Reducing on the GPU would then copy every message between the host and the GPU, which moves up
-// to twice as many bytes over PCIe as copying the input and the result once.
+// Without GPUDirect RDMA, the transport delivers the messages to host memory. Reducing them on the GPU takes a further copy and
+// a kernel for each, whose latency a short job cannot hide. A long job gains, because one CPU core reduces far more slowly than
+// PCIe copies, and is then free for the network. A quantized job also moves only one byte of each element over PCIe.
 func (d *devices) reducingExecutor(dev reduce.Device, j *job.Job) *executor {
 	if j.Method.Protocol != job.Pipelined || !j.AllOnDevice() || !hasDeviceKernels(j) {
 		return nil
@@ -345,9 +344,8 @@ func (d *devices) reducingExecutor(dev reduce.Device, j *job.Job) *executor {
 		// The transport cannot access the GPU. If the plan has local routes, still reduce on the GPU, because
 		// the partial sums of the local ranks are on the GPUs already. A rank that has a host to itself does
 		// the same, because a window of such a plan may be too large for the pinned memory of HostReduction.
-		//
-		// A long quantized job does too, because only one byte of each element then crosses PCIe.
-		if j.Program.Schedule.Mixed() || (j.Quantizes() && j.SourceLen >= minStagedQuantized) {
+		isLongReduction := j.Reducer != nil && j.SourceLen >= minStagedReduction
+		if j.Program.Schedule.Mixed() || isLongReduction {
 			return d.executorFor(executorKey{dev, job.HostStaging})
 		}
 	}

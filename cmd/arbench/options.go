@@ -190,7 +190,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("", "gpu-path", "NAME", "",
 		"data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) "+
 			"or hosted (reduce on the host) "+
-			"(default direct if available; otherwise staged if the job quantizes 8M or combines shared memory with the network; "+
+			"(default direct if available; otherwise staged if the job reduces 8M or combines shared memory with the network; "+
 			"otherwise hosted)",
 		cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
 

@@ -7,7 +7,7 @@ const (
 	// GPUDirectRDMA lets the transport access GPU memory directly and reduces on the GPU.
 	//
 	// If the transport cannot access that memory, it falls back to HostStaging in a group in which
-	// some host has several ranks, and for a long quantized sum. Otherwise it falls back to HostReduction.
+	// some host has several ranks, and for a long reduction. Otherwise it falls back to HostReduction.
 	// It also does so if:
 	//
 	//   - streams or scratch memory cannot be allocated;

@@ -1,39 +1,39 @@
 package cluster
 
 import (
-	"bytes"
-	"flag"
-	"os"
-	"path/filepath"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-var update = flag.Bool("update", false, "make TestRingPicture draw the timeline in docs/guides/cuda.md")
-
-// ringHosts returns eight hosts with one GPU each and no GPUDirect RDMA.
-func ringHosts(changes ...emulator.Change) []emulator.Host {
-	return emulator.DGXH100(1).With(emulator.GPUDirectFault(emulator.GPUDirectUnsupported)).With(changes...).Times(8)
+// TestRingOverlapsStages checks that a large AllReduce through host memory is a pipelined ring: a rank
+// copies, sends, receives and reduces at the same time.
+func TestRingOverlapsStages(t *testing.T) {
+	// By default, each message crosses PCIe, and a rank sends and receives 7/8 of the buffer twice.
+	t.Run("default", func(t *testing.T) { checkRingOverlapsStages(t, allreduce.GPUDirectRDMA, "staged", 4*7.0/8) })
+	t.Run("hosted", func(t *testing.T) { checkRingOverlapsStages(t, allreduce.HostReduction, "hosted", 2) })
 }
 
-// TestRingOverlapsStages checks that a large AllReduce through host memory is a pipelined ring: a rank
-// copies, sends, receives and reduces at the same time, and the data crosses PCIe once in each direction.
-func TestRingOverlapsStages(t *testing.T) {
-	const size = 256 << 20
+// checkRingOverlapsStages runs on eight hosts with one GPU each and no GPUDirect RDMA. wantCopied is the number of times that
+// the size of the buffer crosses PCIe.
+func checkRingOverlapsStages(t *testing.T, path allreduce.GPUPath, wantPath string, wantCopied float64) {
+	const size = 128 << 20
 	traceDir := t.TempDir()
-	hosts := ringHosts(emulator.Setenv("RINGO_TRACE_DIR=" + traceDir))
+	hosts := emulator.DGXH100(1).
+		With(emulator.GPUDirectFault(emulator.GPUDirectUnsupported), gpuPath(path), emulator.Setenv("RINGO_TRACE_DIR="+traceDir)).
+		Times(8)
 
 	o := run(t, emulator.New(t, hosts...), step{Op: allReduce, Bytes: size, Once: true}).steps[0]
 	assert.Equal(t, "ring", o[0].Choice.Algorithm)
 	assert.Equal(t, "verbs", o[0].Info.Transport)
-	assert.Equal(t, "hosted", o[0].Info.GPU.Path)
-	assert.InEpsilon(t, 2, o.viaHost(), slack-1)
+	assert.Equal(t, wantPath, o[0].Info.GPU.Path)
+	assert.InEpsilon(t, wantCopied, o.viaHost(), slack-1)
 
 	records, err := observe.Load(traceDir)
 	require.NoError(t, err)
@@ -65,22 +65,4 @@ func overlap(a, b observe.Spans) bool {
 	return slices.ContainsFunc(a, func(x observe.Span) bool {
 		return slices.ContainsFunc(b, func(y observe.Span) bool { return x.Start < y.End && y.Start < x.End })
 	})
-}
-
-// TestRingPicture draws the collective of TestRingOverlapsStages.
-func TestRingPicture(t *testing.T) {
-	if !*update {
-		t.Skip("run with -update to draw the picture")
-	}
-
-	drawn := filepath.Join(t.TempDir(), "timeline.svg")
-	arbench(t, emulator.New(t, ringHosts()...), "--device cuda --sizes 256M --timeline "+drawn)
-	svg, err := os.ReadFile(drawn)
-	require.NoError(t, err)
-
-	// The picture may be shown without the text around it.
-	title := []byte("Sub-chunks on rank 0")
-	require.True(t, bytes.Contains(svg, title), "the title has changed")
-	svg = bytes.Replace(svg, title, []byte("EMULATED: rank 0"), 1)
-	require.NoError(t, os.WriteFile("../../../../docs/img/emulated-ring.svg", svg, 0o644))
 }
