@@ -64,11 +64,14 @@ func openPreferringCUDA(options string) (compute.Backend, error) {
 	}
 
 	backend, err := compute.New()
-	if err == nil && isCUDA(backend) { // the plug-in is installed, and would now use all GPUs
+	if err != nil {
+		return nil, errors.Join(cudaErr, err)
+	}
+	if isCUDA(backend) { // the plug-in is installed, and would now use all GPUs
 		backend.Finalize()
 		return nil, fmt.Errorf("ddp/gomlx: open the GPU of this rank: %w", cudaErr)
 	}
-	return backend, err
+	return backend, nil
 }
 
 // gpuBucketBytes is the default of ddp.Config.BucketBytes on GPUs. Each bucket costs an executable for which the host waits, and
