@@ -25,7 +25,8 @@
 //   - After a failed trial, the search returns to the previous number, and repeats the trial after a pause.
 //   - If the CPUs seem overloaded, the first trial succeeds only if it doubles the rate. If it fails, the next one
 //     waits for 30 s.
-//   - If the rank has spare CPUs and sends at least 700 MB/s to each peer, the first trial always succeeds.
+//   - If the rank has spare CPUs and sends at least 700 MB/s to each peer, the first trial needs no gain. It fails
+//     only if it halves the rate. This rule does not apply to short messages, or while a switch overflows.
 //
 // A rank has one search for all its peers, because they share its link and its CPUs. A connection that searched
 // alone would mistake the bandwidth that it takes from the others for a gain. And the rank would pay for the trials

@@ -14,6 +14,8 @@ const (
 	furtherGain = 1.1
 	// certainGain is a gain so large that neither TCP's slow start nor a late peer can explain it.
 	certainGain = 2
+	// certainLoss is a gain so small that the noise of busy CPUs cannot explain it.
+	certainLoss = 0.5
 )
 
 // Numbers of epochs.
@@ -58,8 +60,8 @@ const (
 	minLossyRoundTrip = 2 * time.Millisecond
 	// A rank seems overloaded if more than 1/maxLateShare of its busy time ends with a late sample.
 	maxLateShare = 4
-	// coreRate is the rate in bytes per second from which a socket keeps much of a CPU core busy at each end.
-	coreRate = 700e6
+	// minFastRate is the rate in bytes per second from which a socket keeps much of a CPU core busy at each end.
+	minFastRate = 700e6
 	// maxIdleSamples is the number of samples without waiting data that an epoch may have. More show that the
 	// network is not what limits the connection; see addIdle.
 	maxIdleSamples = 256
@@ -106,6 +108,7 @@ type search struct {
 	waited int     // epochs of the current trial in which sockets were missing
 
 	triedAt          time.Duration // when the latest trial began
+	triedInOverflow  bool          // a switch seemed to overflow then
 	leastTriedFanOut float64       // the fewest busy connections in an epoch before a trial since the latest settle
 
 	nextTrial backoff
@@ -266,6 +269,7 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bo
 	case mayAdd && len(s.recent) == recentEpochs && s.isTrialDue(now, overflows):
 		s.sockets = s.above(s.settled)
 		s.triedAt = now
+		s.triedInOverflow = overflows
 		for _, e := range s.recent {
 			s.leastTriedFanOut = min(s.leastTriedFanOut, e.fanOut())
 		}
@@ -365,8 +369,12 @@ func (s *search) seemsOverloaded() bool {
 // A trial often misses that gain. The rate then depends on how the CPUs are scheduled, and on whether the peer, whose data a
 // collective forwards, has added its sockets yet.
 func (s *search) needsMoreCores() bool {
-	fillsCores := func(e epoch) bool { return e.rate() >= coreRate*e.fanOut()*float64(s.least) }
-	return s.hasSpareCPUs && s.settled == s.least && slices.ContainsFunc(slices.Concat(s.recent, s.trial), fillsCores)
+	if !s.hasSpareCPUs || s.settled != s.least || s.triedInOverflow {
+		return false
+	}
+
+	fillsCores := func(e epoch) bool { return e.rate() >= minFastRate*e.fanOut()*float64(s.least) }
+	return slices.ContainsFunc(slices.Concat(s.recent, s.trial), fillsCores)
 }
 
 // leastGain compares each epoch of a trial with each earlier epoch that it resembles, and returns the smallest
@@ -392,7 +400,7 @@ func (s *search) requiredGain() float64 {
 	case s.short:
 		return certainGain
 	case s.needsMoreCores():
-		return 0
+		return certainLoss
 	case s.seemsOverloaded():
 		return certainGain
 	case s.settled == s.least:

@@ -457,18 +457,37 @@ func TestStallIsNotMeasured(t *testing.T) {
 
 // TestFastSocketUsesSpareCPUs has trials that show no gain.
 func TestFastSocketUsesSpareCPUs(t *testing.T) {
-	for _, c := range []struct {
-		rate         float64
-		hasSpareCPUs bool
-		want         int
+	const fast = 1.5 * minFastRate
+	for name, c := range map[string]struct {
+		rate, rateInTrial      float64
+		lacksCPUs, hasOverflow bool
+		want                   int
 	}{
-		{1.5 * coreRate, true, firstTrial},
-		{1.5 * coreRate, false, 1},
-		{0.5 * coreRate, true, 1},
+		"fast":         {rate: fast, rateInTrial: 0.8 * fast, want: firstTrial},
+		"slow":         {rate: fast / 3, rateInTrial: fast / 3, want: 1},
+		"certain loss": {rate: fast, rateInTrial: 0.4 * fast, want: 1},
+		"no spare CPU": {rate: fast, rateInTrial: fast, lacksCPUs: true, want: 1},
+		"overflow":     {rate: fast, rateInTrial: fast, hasOverflow: true, want: 1},
 	} {
 		s := newSimulation(network{links: []float64{c.rate}, roundTrip: 100 * time.Microsecond}, 1)
-		s.search.hasSpareCPUs = c.hasSpareCPUs
-		s.callUntil(300*time.Millisecond, 16<<20)
-		assert.Equal(t, c.want, s.InUse(), "%+v", c)
+		s.search.hasSpareCPUs = !c.lacksCPUs
+		if c.hasOverflow {
+			s.now = pauses.longest // a trial is due in spite of the overflow
+			withOtherPeer(s).rank.overflowUntil = s.now + time.Minute
+		}
+
+		notePeer := s.onStep
+		s.onStep = func() {
+			if notePeer != nil {
+				notePeer()
+			}
+			s.links[0] = c.rate
+			if s.Wanted() > 1 {
+				s.links[0] = c.rateInTrial
+			}
+		}
+
+		assert.Contains(t, s.numbersUntil(s.now+300*time.Millisecond), firstTrial, name)
+		assert.Equal(t, c.want, s.InUse(), name)
 	}
 }
