@@ -61,6 +61,10 @@ func main() {
 }
 
 func run(ctx context.Context, sizes []string) (err error) {
+	if *rounds < 1 || *pieceKiB < 1 {
+		return errors.New("-rounds and -piece must be at least 1")
+	}
+
 	device, err := cuda.OpenLocal()
 	if err != nil {
 		return err
