@@ -273,6 +273,42 @@ func TestOverlappingCopiesHaveSpans(t *testing.T) {
 	}
 }
 
+// TestStoresDoNotWaitForEachOther lets no result reach the device of rank 0 until the copies of all results have been enqueued.
+func TestStoresDoNotWaitForEachOther(t *testing.T) {
+	const calls = 4
+	for _, n := range []int{100, 100_000} { // steps and the progress loop
+		devices := newDevices(t, 2)
+		allStarted := make(chan struct{})
+		requireNoErrors(t, runGroup(t, 2, gpuConfig("tcp"), func(ctx context.Context, g *allreduce.Group) error {
+			d := devices[g.Rank()]
+			requests, err := newDeviceSums(ctx, g, d, calls, n)
+			if err != nil {
+				return err
+			}
+
+			// A call on the host holds up the others until all are queued, so that none runs alone.
+			requests = append([]allreduce.Request{sumRequest(mem.Of(make([]float32, n)))}, requests...)
+			if g.Rank() == 1 {
+				<-allStarted
+				return startAndWaitForAll(ctx, g, requests)
+			}
+
+			d.BlockUploads = make(chan struct{})
+			loadsAndStores := d.HostTransferBytes.Load() + int64(2*calls*4*n)
+			go func() {
+				defer close(d.BlockUploads)
+				for d.HostTransferBytes.Load() < loadsAndStores && ctx.Err() == nil {
+					runtime.Gosched()
+				}
+			}()
+
+			started, err := startAll(ctx, g, requests)
+			close(allStarted)
+			return errors.Join(err, waitForAll(ctx, started))
+		}))
+	}
+}
+
 // TestRandomStartedDeviceCalls is TestRandomStartedCalls with the arenas of most ranks on GPUs.
 func TestRandomStartedDeviceCalls(t *testing.T) {
 	testenv.Long(t)

@@ -167,7 +167,7 @@ func (q *progressQueue) advanceStores(ctx context.Context) (events int, err erro
 		case h.phase == stored:
 		case h.phase == storing:
 			err = h.poll()
-		case h.phase == loaded && c.mayFinish():
+		case h.phase == loaded && c.err == nil && c.hasRun():
 			err = c.finishAndStore(ctx)
 		default:
 			return events, nil
@@ -183,19 +183,12 @@ func (q *progressQueue) advanceStores(ctx context.Context) (events int, err erro
 	return events, nil
 }
 
-// mayFinish reports whether c, which follows only finished calls, can finish too.
-func (c *call) mayFinish() bool {
-	// The end of steps may wait for a local rank to read this rank's buffers. That must not hold up the earlier calls.
-	mayBlock := !c.isFlow && c.loop.node != nil
-	return c.err == nil && c.hasRun() && !(mayBlock && c.place.Ahead)
-}
-
 // finishAndStore completes the result of c on its host copy, and begins to copy it to the device.
 func (c *call) finishAndStore(ctx context.Context) error {
 	if err := c.finish(ctx); err != nil {
 		return err
 	}
-	c.asleep = true // for good, because it has no request left
+	c.asleep = true // it has no request left
 	return c.onHost.store()
 }
 

@@ -55,8 +55,8 @@ func TestSelect(t *testing.T) {
 		return m
 	}
 	pipelined := job.Method{Protocol: job.Pipelined}
-	inSegments := func(m job.Method) job.Method {
-		m.SegmentSize = 64 * MiB
+	inSegments := func(size int, m job.Method) job.Method {
+		m.SegmentSize = size
 		return m
 	}
 
@@ -72,16 +72,16 @@ func TestSelect(t *testing.T) {
 			{"small without a mesh", network(33), "recursive-doubling", 16 * KiB, plain, steps},
 			{"small prescaled", network(3), "flat", 16 * KiB, prescaled, onCopy},
 			{"widened beyond small", network(3), "recursive-doubling", 16 * KiB, widened, pipelined},
-			{"widened ring", network(3), "ring", 64 * MiB, widened, pipelined},
-			{"huge widened ring", network(3), "ring", 65 * MiB, widened, inSegments(pipelined)},
-			{"huge ring", network(3), "ring", 65 * MiB, plain, pipelined},
+			{"widened ring", network(3), "ring", 256 * MiB, widened, pipelined},
+			{"huge widened ring", network(3), "ring", 257 * MiB, widened, inSegments(256*MiB, pipelined)},
+			{"huge ring", network(3), "ring", 257 * MiB, plain, pipelined},
 			{"flat on one host", gpus, "flat", 4, plain, steps},
 
 			{"no local group", network(2), "direct", 4, plain, job.Method{}},
 			{"direct on two hosts", twoHosts, "direct", 4, plain, job.Method{}},
 			{"small direct", host(2), "direct-flat", 4, plain, short(withinHost)},
 			{"large direct", host(2), "direct", 64 * MiB, plain, withinHost},
-			{"huge direct", host(2), "direct", 65 * MiB, plain, inSegments(withinHost)},
+			{"huge direct", host(2), "direct", 65 * MiB, plain, inSegments(64*MiB, withinHost)},
 			{"prescaled direct", host(2), "direct", 4, prescaled, withinHost},
 			{"widened direct", host(3), "direct", MiB, widened, withinHost},
 

@@ -12,7 +12,7 @@ const (
 	maxSegmentWithinHost = 64 << 20
 
 	// Between hosts, the pipeline drains after each segment. With segments of 64 MiB, that made a quantized sum on an H200
-	// take 1.4 times as long. Such a job needs a host copy only if its GPU cannot convert to the wire datatype.
+	// take 1.4 times as long. Such a job needs a host copy only if it falls back to HostReduction.
 	maxSegmentBetweenHosts = 256 << 20
 )
 
