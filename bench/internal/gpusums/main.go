@@ -69,6 +69,8 @@ func run(ctx context.Context, sizes []string) (err error) {
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, device.Close()) }()
+
 	g, err := allreduce.Join(ctx, allreduce.Config{Device: device})
 	if err != nil {
 		return err
