@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) {
 	// With the default of 8 queues in the hardware, the streams of different ranks may share one, and wait for each other. A process
-	// with a single rank keeps the default, because a GPU does not have 32 queues for each of the processes of TestKills.
+	// with a single rank keeps the default, because an H200 cannot create the contexts of TestKills with 32 queues each.
 	isRank := os.Getenv("RINGO_JOB") != ""
 	queues := "32"
 	if isRank {

@@ -22,7 +22,8 @@ import (
 const maxStagingBytes = 32 << 20
 
 // minStagedReduction is the size in bytes of the smallest input that the GPU reduces if the transport cannot access GPU memory.
-// On an H200 with two ranks and loopback TCP, the GPU and the CPU were equally fast for 4 MiB, and the GPU was faster from 16 MiB.
+// On an H200 with two ranks and loopback TCP, the GPU and the CPU were about equally fast for 4 MiB. The GPU was faster for 16 MiB
+// of bfloat16, and for 64 MiB of float32.
 const minStagedReduction = 8 << 20
 
 // gpuInfo describes how a collective moved the data of its GPU buffers.
