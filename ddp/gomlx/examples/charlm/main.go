@@ -4,7 +4,7 @@
 //	ringo run -np 2 --restarts 1 -- bin/charlm -kill
 //
 // If GoMLX finds a GPU and XLA's plug-in for CUDA, each rank trains on a GPU. Otherwise it uses the backend
-// go:ops_sequential, which needs no download and one CPU per rank. GOMLX_BACKEND selects another backend.
+// "go:ops_sequential", which needs no download and one CPU per rank. GOMLX_BACKEND selects another backend.
 package main
 
 import (
