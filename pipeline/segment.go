@@ -20,24 +20,20 @@ const (
 // might need a host copy if its buffers were on a GPU, even if they are in host memory. All ranks must split a
 // job alike, and a rank does not know what kind of memory its peers use.
 func segmentSize(j *job.Job, withinHost bool) int {
-	limit := maxSegmentBetweenHosts
-	if withinHost {
-		limit = maxSegmentWithinHost
-	}
-
 	layout := &j.Layout
-	if layout.Count*layout.Elem <= limit || layout.Collective.HasBlocks() {
+	size := layout.Count * layout.Elem
+	if size <= maxSegmentWithinHost || layout.Collective.HasBlocks() {
 		return 0
 	}
 	if withinHost {
-		return limit
+		return maxSegmentWithinHost
 	}
 
 	// Hierarchical plans run whole, because every segment would wait for a trip through all hosts.
 	sched := j.Program.Schedule
 	runsWhole := sched.Hierarchical() && sched.Mixed()
-	if j.Wire != nil && !runsWhole {
-		return limit
+	if size > maxSegmentBetweenHosts && j.Wire != nil && !runsWhole {
+		return maxSegmentBetweenHosts
 	}
 	return 0
 }
