@@ -23,7 +23,7 @@ func TestRingOverlapsStages(t *testing.T) {
 // checkRingOverlapsStages runs on eight hosts with one GPU each and no GPUDirect RDMA. wantCopied is the number of times that
 // the size of the buffer crosses PCIe.
 func checkRingOverlapsStages(t *testing.T, path allreduce.GPUPath, wantPath string, wantCopied float64) {
-	const size = 128 << 20
+	const size = 256 << 20
 	traceDir := t.TempDir()
 	hosts := emulator.DGXH100(1).
 		With(emulator.GPUDirectFault(emulator.GPUDirectUnsupported), gpuPath(path), emulator.Setenv("RINGO_TRACE_DIR="+traceDir)).
