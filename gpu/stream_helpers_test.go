@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) {
 	// With the default of 8 queues in the hardware, the streams of different ranks may share one, and wait for each other. A process
-	// with a single rank keeps the default, because an H200 cannot create the contexts of TestKills with 32 queues each.
+	// with a single rank needs no more than the default. TestKills starts 28 such processes, and their queues take resources of the GPU.
 	isRank := os.Getenv("RINGO_JOB") != ""
 	queues := "32"
 	if isRank {

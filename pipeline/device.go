@@ -323,9 +323,9 @@ func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
 
 // reducingExecutor returns the executor that reduces j on dev, or nil if the host must reduce.
 //
-// Without GPUDirect RDMA, the transport delivers the messages to host memory. Reducing them on the GPU takes a further copy and
-// a kernel for each, whose latency a short job cannot hide. A long job gains, because one CPU core reduces far more slowly than
-// PCIe copies, and is then free for the network. A quantized job also moves only one byte of each element over PCIe.
+// Without GPUDirect RDMA, the transport delivers the messages to host memory. Reducing a message on the GPU then takes an extra
+// copy and a kernel launch. A short job cannot hide their latency, so the CPU reduces it. A long job is faster on the GPU, because
+// one CPU core reduces data far more slowly than PCIe copies it. If the job is quantized, only one byte of each element crosses PCIe.
 func (d *devices) reducingExecutor(dev reduce.Device, j *job.Job) *executor {
 	if j.Method.Protocol != job.Pipelined || !j.AllOnDevice() || !hasDeviceKernels(j) {
 		return nil

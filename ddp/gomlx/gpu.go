@@ -56,7 +56,7 @@ func OpenLocal() (compute.Backend, error) {
 }
 
 // openPreferringCUDA opens XLA's plug-in for CUDA with the given options, each of which begins with a comma. If that plug-in is
-// not installed, it opens XLA's next choice without the options, which that plug-in may refuse.
+// not installed, openPreferringCUDA opens XLA's default plug-in instead. It then omits the options, because they apply only to CUDA.
 func openPreferringCUDA(options string) (compute.Backend, error) {
 	backend, cudaErr := compute.NewWithConfig("xla:cuda" + options)
 	if cudaErr == nil {

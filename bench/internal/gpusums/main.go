@@ -106,7 +106,7 @@ func printRow(g *allreduce.Group, cells []string) {
 
 // measure returns the formatted time of each way for a buffer of so many bytes.
 func measure(ctx context.Context, g *allreduce.Group, device cuda.Device, bytes int) (cells []string, err error) {
-	// The ways compute averages, so the values stay finite. These are also ordinary numbers if they are read as bfloat16.
+	// Repeated averages, unlike sums, never overflow. Both halves of this float32 are finite if they are read as bfloat16.
 	onHost := slices.Repeat([]float32{1.0019}, bytes/reduce.Float32.Size())
 	onGPU, err := gpu.From(device, onHost)
 	if err != nil {

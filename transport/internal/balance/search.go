@@ -365,9 +365,9 @@ func (s *search) seemsOverloaded() bool {
 	return s.settled == s.least && late > busy/maxLateShare
 }
 
-// needsMoreCores reports whether a rank that has not added sockets sends so fast that it should spread them over its spare CPUs.
-// A trial often misses that gain. The rate then depends on how the CPUs are scheduled, and on whether the peer, whose data a
-// collective forwards, has added its sockets yet.
+// needsMoreCores reports whether a rank that has not added sockets sends so fast that one CPU core probably limits each socket.
+// More sockets would then use the rank's spare CPUs, but a trial can miss that gain. The measured rate depends on how the CPUs are
+// scheduled, and on whether the peer has added its own sockets yet.
 func (s *search) needsMoreCores() bool {
 	if !s.hasSpareCPUs || s.settled != s.least || s.triedInOverflow {
 		return false

@@ -455,7 +455,7 @@ func TestStallIsNotMeasured(t *testing.T) {
 	assert.Zero(t, b.search.nextTrial.due, "the stall has postponed the next trial")
 }
 
-// TestFastSocketUsesSpareCPUs has trials that show no gain.
+// TestFastSocketUsesSpareCPUs checks when the search keeps the sockets of a trial that has not raised the rate.
 func TestFastSocketUsesSpareCPUs(t *testing.T) {
 	const fast = 1.5 * minFastRate
 	for name, c := range map[string]struct {
